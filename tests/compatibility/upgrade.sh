@@ -79,7 +79,7 @@ test_single_server() {
   server=
   rm "$work/server.log"
   say "saving and restoring the data with this release"
-  KYBERN_OLD_DATA=$work cargo test --profile "$profile" --locked --package kybern-e2e --test old_data -- --nocapture
+  KYBERN_OLD_DATA=$work cargo test --profile "$profile" --locked --package kybern-e2e --test old_data -- --ignored
 }
 
 # Starts one pod per node plus two more, and creates a marker file in each container.

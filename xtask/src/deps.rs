@@ -66,17 +66,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("testkit", &["api", "wire", "stream", "client", "apiserver", "raftstore", "authn", "rbac", "admission"]),
     ("fuzz", &[]),
     ("cases", &[]),
+    ("prerequisites", &[]),
     ("example-drivers", &["api", "client", "wire", "node-support"]),
     ("csi-example", &["wire", "example-drivers"]),
     ("csi-sidecars", &["api", "client", "wire"]),
-    ("e2e", &[]),
+    ("e2e", &["prerequisites"]),
 ];
 
 /// The crate with the JSON tree, which every crate may use.
 const JSON_CRATE: &str = "json";
 
 /// Crates that any test may use.
-const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases"];
+const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases", "prerequisites"];
 
 /// Returns the output of `cargo metadata` for the workspace.
 ///

@@ -1,5 +1,5 @@
 //! Tests connections to pods through an API server that listens on a port. The tests use SPDY and WebSocket clients,
-//! and a fake node that connects to the real gRPC listener. One test, which is ignored by default, uses kubectl.
+//! and a fake node that connects to the real gRPC listener. One test uses kubectl.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -537,13 +537,13 @@ async fn feed_lists_objects_then_streams_changes() {
 
 /// Runs the real kubectl against the test server, once over WebSocket and once over SPDY.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs kubectl on the machine"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
+    let Some(program) = kybern_prerequisites::require_kubectl() else { return };
     let api_server = serve().await;
     connect_node(&api_server).await;
     let server = format!("--server=http://{}", api_server.address);
     for websockets in ["true", "false"] {
-        let mut command = tokio::process::Command::new("kubectl");
+        let mut command = tokio::process::Command::new(&program);
         command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets).env("KUBECONFIG", "/dev/null");
         command.args([&server, "exec", "-i", "web", "-c", "main", "--", "cat"]).stdin(std::process::Stdio::piped());
         command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
@@ -551,7 +551,7 @@ async fn kubectl_exec_works_over_websocket_and_spdy() {
         let mut stdin = child.stdin.take().expect("stdin");
         tokio::io::AsyncWriteExt::write_all(&mut stdin, b"hello").await.expect("write");
         drop(stdin);
-        let output = tokio::time::timeout(std::time::Duration::from_secs(20), child.wait_with_output()).await;
+        let output = tokio::time::timeout(std::time::Duration::from_secs(60), child.wait_with_output()).await;
         let output = output.expect("in time").expect("output");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "HELLO", "websockets {websockets}: {stderr}");

@@ -1,5 +1,6 @@
-//! Runs the unit tests for the console's JavaScript modules with Node.js. They are skipped if Node.js is not installed.
+//! Runs the unit tests for the console's JavaScript modules with Node.js.
 
+use kybern_prerequisites::require;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -15,10 +16,8 @@ fn node_version() -> Option<u32> {
 
 #[test]
 fn the_modules_pass_their_tests() {
-    if node_version().is_none_or(|version| version < MIN_VERSION) {
-        eprintln!("skipped: needs Node.js {MIN_VERSION} or newer");
-        return;
-    }
+    let version = node_version().filter(|version| *version >= MIN_VERSION);
+    let Some(_) = require(&format!("Node.js {MIN_VERSION} or newer"), version) else { return };
     let entries = std::fs::read_dir("tests/modules").expect("the tests").flatten();
     let files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     assert!(!files.is_empty(), "there are no tests");

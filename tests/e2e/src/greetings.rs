@@ -5,13 +5,9 @@ use crate::{Kubectl, Namespace, ensure, eventually, run};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// Returns the image that contains the operators, or None if `KYBERN_OPERATORS` is not set.
+/// Returns the image that contains the operators, from `KYBERN_OPERATORS`. See [`crate::require_env`].
 pub fn operators_image() -> Option<String> {
-    let image = std::env::var("KYBERN_OPERATORS").ok();
-    if image.is_none() {
-        eprintln!("skipped: KYBERN_OPERATORS is not set to the operator image");
-    }
-    image
+    crate::require_env(["KYBERN_OPERATORS"]).map(|[image]| image)
 }
 
 /// One test's Greetings, in an API group that no other test uses. Dropping this value deletes the Greetings, their CRD

@@ -1,6 +1,6 @@
 //! Runs the `kybern` program of the cluster under test, and generates load on the cluster.
 
-use crate::{Namespace, TempDir, ensure, eventually};
+use crate::{Namespace, TempDir, ensure, eventually, require_env};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::process::{Command, Output};
@@ -16,10 +16,10 @@ pub struct Kybern {
 }
 
 impl Kybern {
-    /// Reads `KYBERN` and `KUBECONFIG`. Returns `None` if either is unset, as when the tests run against a cluster that
-    /// is not Kybern.
+    /// Reads `KYBERN` and `KUBECONFIG`. See [`require_env`].
     pub fn from_env() -> Option<Self> {
-        Some(Self { program: std::env::var("KYBERN").ok()?, kubeconfig: std::env::var("KUBECONFIG").ok()? })
+        let [program, kubeconfig] = require_env(["KYBERN", "KUBECONFIG"])?;
+        Some(Self { program, kubeconfig })
     }
 
     /// Runs `kybern ARGS` and returns its output and status.

@@ -1,8 +1,8 @@
 //! Helpers for end-to-end tests: kubectl, and a namespace for each test.
 //!
 //! This crate does not depend on the server's code. `KUBECONFIG` selects the cluster, `KUBECTL` the kubectl binary, and
-//! `KYBERN` the `kybern` binary, which tests use to inject failures. Tests that need `KYBERN` are skipped on clusters
-//! that are not Kybern. Each file in `tests/` covers one topic; shared helpers are here.
+//! `KYBERN` the `kybern` binary, which tests use to inject failures. A test fails if something that it needs is
+//! missing (see [`require`]). Each file in `tests/` covers one topic; shared helpers are here.
 
 mod client_ip;
 mod csi_driver;
@@ -23,6 +23,7 @@ pub use csi_driver::CsiDriver;
 pub use greetings::{Greetings, operators_image};
 pub use kubectl::{BackgroundKubectl, Kubectl, kubectl_program, output, run};
 pub use kybern::{Kybern, changed_program, run_kybern, under_load};
+pub use kybern_prerequisites::{require, require_env, require_program};
 pub use local::{HttpResponse, TempDir, free_port, http_get, http_get_ok, node_netns};
 pub use local_server::LocalServer;
 pub use manifests::{shell_pod, web_deployment};

@@ -1,7 +1,7 @@
 //! Tests of permissions: the three ways to bind a role, and the lifecycle of a user from `kybern kubeconfig create` to
 //! revocation.
 
-use kybern_e2e::{Namespace, TempDir, ensure, eventually, run};
+use kybern_e2e::{Namespace, TempDir, ensure, eventually, require_env, run};
 use std::process::Command;
 
 /// Returns true if `user` may list a resource.
@@ -74,10 +74,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
 
 #[test]
 fn a_user_is_created_authorized_and_revoked() {
-    let (Ok(program), Ok(admin_kubeconfig), Ok(cluster)) =
-        (std::env::var("KYBERN"), std::env::var("KUBECONFIG"), std::env::var("KYBERN_NAME"))
-    else {
-        eprintln!("skipped: KYBERN is not set");
+    let Some([program, admin_kubeconfig, cluster]) = require_env(["KYBERN", "KUBECONFIG", "KYBERN_NAME"]) else {
         return;
     };
     let kybern = |args: &[&str]| {

@@ -1,7 +1,7 @@
 //! Tests that a snapshot of the running cluster can be restored as a new cluster with the same objects.
 
 use kybern_e2e::{
-    Kubectl, Kybern, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, under_load,
+    Kubectl, Kybern, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, require_env, under_load,
     web_deployment,
 };
 use serde_json::Value;
@@ -18,10 +18,7 @@ fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
 
 #[test]
 fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
-    let Some(kybern) = Kybern::from_env() else {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    };
+    let Some(kybern) = Kybern::from_env() else { return };
     let (ns, dir) = (Namespace::new("backup"), TempDir::new("backup"));
     ns.apply(&web_deployment("web", 1));
     ns.wait_for_rollout("web");
@@ -132,10 +129,7 @@ impl Drop for SmallDisk {
 
 #[test]
 fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
-    let Some(kybern) = Kybern::from_env() else {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    };
+    let Some(kybern) = Kybern::from_env() else { return };
     let dir = TempDir::new("full-disk");
     let disk = SmallDisk::mount(dir.path("disk"));
     let previous_snapshot = format!("{}/a.snapshot", disk.0);
@@ -162,10 +156,7 @@ fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
 
 #[test]
 fn recovery_key_decrypts_snapshots_without_a_passphrase() {
-    let Some(kybern) = Kybern::from_env() else {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    };
+    let Some(kybern) = Kybern::from_env() else { return };
     let dir = TempDir::new("recovery-key");
     let snapshots = dir.path("snapshots");
     let save_args = ["save", "--dir", &snapshots, "--kubeconfig", &kybern.kubeconfig];
@@ -184,10 +175,8 @@ fn recovery_key_decrypts_snapshots_without_a_passphrase() {
 
 #[test]
 fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
-    let (Some(kybern), Ok(moto)) = (Kybern::from_env(), std::env::var("MOTO_SERVER")) else {
-        eprintln!("skipped: KYBERN or MOTO_SERVER is not set");
-        return;
-    };
+    let Some(kybern) = Kybern::from_env() else { return };
+    let Some([moto]) = require_env(["MOTO_SERVER"]) else { return };
     let (dir, port) = (TempDir::new("bucket"), free_port().to_string());
     let _s3_server = Process::start(Command::new(moto).args(["-H", "127.0.0.1", "-p", &port]));
     let bucket = format!("http://127.0.0.1:{port}/backups");

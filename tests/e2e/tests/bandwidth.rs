@@ -1,6 +1,6 @@
 //! Tests of bandwidth limits.
 
-use kybern_e2e::{Namespace, eventually, node_netns};
+use kybern_e2e::{Namespace, eventually, node_netns, require_env};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -64,10 +64,7 @@ fn assert_throttled(direction: &str, qdisc: &Value) {
 
 #[test]
 fn bandwidth_annotations_limit_ingress_and_egress() {
-    let Ok(cluster) = std::env::var("KYBERN_NAME") else {
-        eprintln!("skipped: KYBERN_NAME is not set, and the test reads the qdiscs of a dev cluster");
-        return;
-    };
+    let Some([cluster]) = require_env(["KYBERN_NAME"]) else { return };
     let ns = Namespace::new("bandwidth");
     for (pod, annotation) in [
         ("unlimited", "example.com/limit"),

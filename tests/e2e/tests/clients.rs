@@ -1,7 +1,7 @@
 //! Tests with clients other than kubectl: the Python client and the `kube` crate each list, watch, patch, apply and
-//! exec. A test is skipped if its client is not installed.
+//! exec.
 
-use kybern_e2e::{Namespace, shell_pod};
+use kybern_e2e::{Namespace, require_env, shell_pod};
 use std::process::Command;
 
 /// Creates a namespace with a running pod, and runs a client program with the namespace and the pod name as its last
@@ -18,10 +18,7 @@ fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> V
 
 #[test]
 fn the_python_client_works() {
-    let Ok(python) = std::env::var("KYBERN_PYTHON") else {
-        eprintln!("skipped: KYBERN_PYTHON is not set to a Python interpreter with the Kubernetes client");
-        return;
-    };
+    let Some([python]) = require_env(["KYBERN_PYTHON"]) else { return };
     let program = "../clients/python/client.py";
     assert_eq!(
         run_client(&python, &[program], "python"),
@@ -31,9 +28,6 @@ fn the_python_client_works() {
 
 #[test]
 fn the_kube_crate_works() {
-    let Ok(program) = std::env::var("KYBERN_KUBE_CLIENT") else {
-        eprintln!("skipped: KYBERN_KUBE_CLIENT is not set");
-        return;
-    };
+    let Some([program]) = require_env(["KYBERN_KUBE_CLIENT"]) else { return };
     assert_eq!(run_client(&program, &[], "kube"), ["ok list", "ok watch", "ok patch", "ok apply", "ok exec"]);
 }

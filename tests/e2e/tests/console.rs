@@ -3,7 +3,7 @@
 //! Needs a Kybern cluster, and KYBERN_PLAYWRIGHT must point to Playwright's directory. Screenshots are written to the
 //! directory KYBERN_SCREENSHOTS, if it is set.
 
-use kybern_e2e::{Namespace, TempDir, eventually, run, shell_pod, web_deployment};
+use kybern_e2e::{Namespace, TempDir, eventually, require_env, run, shell_pod, web_deployment};
 use std::process::Command;
 
 const CRD: &str = r#"
@@ -48,10 +48,7 @@ fn create_admin(ns: &Namespace, binding: &str) -> String {
 
 #[test]
 fn the_console_works_in_a_browser() {
-    let (Ok(playwright), Ok(_)) = (std::env::var("KYBERN_PLAYWRIGHT"), std::env::var("KYBERN")) else {
-        eprintln!("skipped: needs KYBERN_PLAYWRIGHT and a Kybern cluster");
-        return;
-    };
+    let Some([playwright, _]) = require_env(["KYBERN_PLAYWRIGHT", "KYBERN"]) else { return };
     let ns = Namespace::new("console");
     let binding = ns.name().to_owned();
     let _cleanup = Cleanup(format!("clusterrolebinding/{binding}"));

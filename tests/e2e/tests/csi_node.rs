@@ -3,7 +3,7 @@
 //! Needs a `kybern dev` cluster, and KYBERN_CSI_DRIVER must name an image built by `crates/csi-example/image.sh`.
 
 use anyhow::Result;
-use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
+use kybern_e2e::{Namespace, ensure, eventually, require_env, run, shell_pod};
 use std::process::Command;
 
 const DRIVER: &str = "example.csi.kybern.io";
@@ -132,9 +132,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, kybern_program: &str, source:
 
 #[test]
 fn volumes_survive_driver_and_agent_crashes() {
-    let (Ok(image), Ok(kybern_program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
-        return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
-    };
+    let Some([image, kybern_program]) = require_env(["KYBERN_CSI_DRIVER", "KYBERN"]) else { return };
     let ns = Namespace::new("csi");
     let driver = DriverPod::install(&ns, &image);
     let handle = driver.exec(&["csi-example", "create-volume", ns.name()]).unwrap().trim().to_owned();

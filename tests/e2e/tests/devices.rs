@@ -2,7 +2,7 @@
 //!
 //! KYBERN_DEVICES must name the image built by `tests/devices/image.sh`.
 
-use kybern_e2e::{Namespace, ensure, eventually, run};
+use kybern_e2e::{Namespace, ensure, eventually, require_env, run};
 use serde_json::Value;
 use std::process::Command;
 
@@ -90,9 +90,9 @@ fn wait_for_allocatable(ns: &Namespace, node: &str, expected: &str) {
 }
 
 /// Kills a node's agent, and waits until the plugin and the driver, which run in `driver_pods`, have registered with
-/// the restarted agent. Does nothing and returns false if this is not a `kybern dev` cluster.
+/// the restarted agent. Returns false if this step is skipped, because it needs a `kybern dev` cluster.
 fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
-    let (Ok(kybern), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else { return false };
+    let Some([kybern, cluster]) = require_env(["KYBERN", "KYBERN_NAME"]) else { return false };
     // The logs cannot be read while there is no agent.
     let registrations = |pod: &str| {
         let log = ns.kubectl(&["logs", pod]).unwrap_or_default();
@@ -110,9 +110,7 @@ fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
 
 #[test]
 fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts() {
-    if std::env::var_os("KYBERN_DEVICES").is_none() {
-        return eprintln!("skipped: KYBERN_DEVICES is not set to the image with the example drivers");
-    }
+    let Some(_) = require_env(["KYBERN_DEVICES"]) else { return };
     let ns = Namespace::new("devices");
     let _cleanup = Cleanup;
     ns.apply(DEVICE_PLUGIN_MANIFEST);

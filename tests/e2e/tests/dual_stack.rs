@@ -1,14 +1,12 @@
 //! Tests IPv6 for pods and services in dual-stack clusters.
 
-use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web_deployment};
+use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, require, run, shell_pod, web_deployment};
 
 /// Returns the nodes' IPv6 addresses, or `None` if the cluster only has IPv4.
 fn node_ipv6_addresses() -> Option<Vec<String>> {
     let node_field = |path: &str| run(&["get", "nodes", "-o", &format!("jsonpath={path}")], None).unwrap();
-    if !node_field("{.items[0].spec.podCIDRs}").contains(':') {
-        eprintln!("skipped: the cluster has no IPv6 (kybern dev create --dual-stack)");
-        return None;
-    }
+    let has_ipv6 = node_field("{.items[0].spec.podCIDRs}").contains(':');
+    require("a cluster with IPv6 (kybern dev create --dual-stack)", has_ipv6.then_some(()))?;
     let addresses = node_field("{.items[*].status.addresses[?(@.type==\"InternalIP\")].address}");
     Some(addresses.split(' ').filter(|a| a.contains(':')).map(str::to_owned).collect())
 }

@@ -1,7 +1,9 @@
 //! Tests exporting the cluster's objects into a real etcd, and importing them from there into a new cluster. Needs
 //! KYBERN, and ETCD_PROGRAMS must point to the directory that contains etcd and etcdctl.
 
-use kybern_e2e::{Kubectl, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, web_deployment};
+use kybern_e2e::{
+    Kubectl, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, require_env, web_deployment,
+};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -118,13 +120,7 @@ fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Resul
 
 #[test]
 fn objects_move_into_etcd_and_back() {
-    let env_var = |name: &str| std::env::var(name).ok();
-    let (Some(kybern), Some(kubeconfig), Some(bin_dir)) =
-        (env_var("KYBERN"), env_var("KUBECONFIG"), env_var("ETCD_PROGRAMS"))
-    else {
-        eprintln!("skipped: KYBERN or ETCD_PROGRAMS is not set");
-        return;
-    };
+    let Some([kybern, kubeconfig, bin_dir]) = require_env(["KYBERN", "KUBECONFIG", "ETCD_PROGRAMS"]) else { return };
     let (ns, dir) = (Namespace::new("migration"), TempDir::new("migration"));
     let widget = Widget::create(&ns);
     ns.apply(&web_deployment("web", 1));

@@ -1,7 +1,7 @@
 //! Tests that etcdctl gets the same responses from Kybern's servers as from etcd. Needs KYBERN, and ETCD_PROGRAMS must
 //! point to the directory that contains etcd and etcdctl.
 
-use kybern_e2e::{Kubectl, LocalServer, Process, TempDir, ensure, eventually, free_port, run_kybern};
+use kybern_e2e::{Kubectl, LocalServer, Process, TempDir, ensure, eventually, free_port, require_env, run_kybern};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -62,11 +62,7 @@ const AFTER_COMPACTION: &[&str] = &[
 
 /// Returns the directory that contains etcd and etcdctl, or None if the test must be skipped.
 fn etcd_bin_dir() -> Option<String> {
-    let bin_dir = std::env::var("ETCD_PROGRAMS").ok().filter(|_| std::env::var_os("KYBERN").is_some());
-    if bin_dir.is_none() {
-        eprintln!("skipped: KYBERN or ETCD_PROGRAMS is not set");
-    }
-    bin_dir
+    require_env(["ETCD_PROGRAMS", "KYBERN"]).map(|[bin_dir, _]| bin_dir)
 }
 
 /// Returns a client that runs etcdctl. `Kubectl` can run any command-line program.

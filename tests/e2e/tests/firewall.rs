@@ -1,7 +1,7 @@
 //! Tests `kybern net check` with a firewall on a node. The test disconnects the node for a while, so it has its own
 //! file to keep other tests from running at the same time.
 
-use kybern_e2e::{ensure, eventually, node_netns};
+use kybern_e2e::{ensure, eventually, node_netns, require_env, require_program};
 use std::process::Command;
 
 /// The default rules on older Red Hat systems: each chain's policy is ACCEPT, but its last rule rejects everything.
@@ -37,12 +37,8 @@ impl Drop for Firewall {
 
 #[test]
 fn net_check_reports_a_rejecting_firewall_and_suggests_a_fix_that_works() {
-    let [Ok(kybern), Ok(cluster), Ok(kubeconfig)] = ["KYBERN", "KYBERN_NAME", "KUBECONFIG"].map(std::env::var) else {
-        return eprintln!("skipped: this is not a dev cluster");
-    };
-    if Command::new("iptables").arg("-V").output().is_err() {
-        return eprintln!("skipped: iptables is not installed");
-    }
+    let Some([kybern, cluster, kubeconfig]) = require_env(["KYBERN", "KYBERN_NAME", "KUBECONFIG"]) else { return };
+    let Some(_) = require_program("iptables", &["-V"]) else { return };
     let check = || {
         let output = Command::new(&kybern).args(["net", "check", "--kubeconfig", &kubeconfig]).output()?;
         anyhow::Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))

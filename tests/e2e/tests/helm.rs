@@ -4,7 +4,7 @@
 //! KYBERN_OPERATORS must name the chart's image, and HELM3 and HELM4 must point to the Helm binaries.
 
 use anyhow::{Result, bail};
-use kybern_e2e::{Greetings, Namespace, TempDir, ensure, eventually, operators_image, run};
+use kybern_e2e::{Greetings, Namespace, TempDir, ensure, eventually, require_env, run};
 use std::path::Path;
 use std::process::Command;
 
@@ -42,9 +42,7 @@ fn copy_chart(directory: &TempDir, group: &str) -> String {
 }
 
 fn test_helm(helm_env_var: &str, prefix: &str) {
-    let (Ok(helm), Some(_)) = (std::env::var(helm_env_var), operators_image()) else {
-        return eprintln!("skipped: needs {helm_env_var} and the image with the operators");
-    };
+    let Some([helm, _]) = require_env([helm_env_var, "KYBERN_OPERATORS"]) else { return };
     let ns = Namespace::new(prefix);
     let greetings = Greetings::new(prefix, &ns);
     let (release, directory, plural) = (Release { helm, ns: &ns }, TempDir::new(prefix), greetings.plural());

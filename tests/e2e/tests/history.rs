@@ -1,13 +1,11 @@
 //! Tests that `kybern history` shows who has changed an object.
 
-use kybern_e2e::{Kybern, Namespace, ensure, eventually};
+use kybern_e2e::{Kybern, Namespace, ensure, eventually, require_env};
 
 #[test]
 fn history_shows_changed_fields_managers_and_users() {
-    let (Some(kybern), Ok(cluster)) = (Kybern::from_env(), std::env::var("KYBERN_NAME")) else {
-        eprintln!("skipped: KYBERN or KYBERN_NAME is not set");
-        return;
-    };
+    let Some(kybern) = Kybern::from_env() else { return };
+    let Some([cluster]) = require_env(["KYBERN_NAME"]) else { return };
     let ns = Namespace::new("history");
     ns.run(&["create", "configmap", "settings", "--from-literal=color=red"]);
     let first_revision = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");

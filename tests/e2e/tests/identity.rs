@@ -1,6 +1,8 @@
 //! Tests of authentication: client certificates, service account tokens, and requests without valid credentials.
 
-use kybern_e2e::{Namespace, TempDir, ensure, eventually, kubectl_program, run, shell_pod};
+use kybern_e2e::{
+    Namespace, TempDir, ensure, eventually, kubectl_program, require_env, require_program, run, shell_pod,
+};
 use std::process::Command;
 
 fn openssl(args: &[&str]) -> String {
@@ -137,10 +139,7 @@ EOF"#
 
 #[test]
 fn a_new_cluster_passes_the_security_checks() {
-    let (Ok(program), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    };
+    let Some([program, cluster]) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let data_dir = format!("/var/lib/kybern/dev/{cluster}/server-1");
     // `KUBECONFIG` selects the administrator's kubeconfig.
     let out = Command::new(program).args(["doctor", "--security", "--data-dir", &data_dir]).output().expect("kybern");
@@ -295,10 +294,7 @@ curl --cacert ${CACERT} -X GET ${APISERVER}/api
 
 #[test]
 fn the_documented_curl_script_works_inside_a_pod() {
-    if !std::path::Path::new("/usr/bin/curl").exists() {
-        eprintln!("skipped: this machine has no curl to mount into the pod");
-        return;
-    }
+    let Some(_) = require_program("/usr/bin/curl", &["--version"]) else { return };
     let ns = Namespace::new("curl");
     // Runs the host's curl with the host's libraries. Names are still resolved with the pod's DNS configuration.
     let pod = shell_pod("client", "sleep 600")

@@ -2,7 +2,9 @@
 //! no request fails during a rollout.
 
 use anyhow::{Result, bail};
-use kybern_e2e::{Namespace, TempDir, ensure, eventually, eventually_within, run, table_cells, web_deployment};
+use kybern_e2e::{
+    Namespace, TempDir, ensure, eventually, eventually_within, require_program, run, table_cells, web_deployment,
+};
 use std::process::Command;
 use std::time::Duration;
 
@@ -248,10 +250,7 @@ fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
 
 #[test]
 fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
-    if Command::new("chromium").arg("--version").output().is_err() {
-        eprintln!("skipped: there is no browser (Debian package chromium)");
-        return;
-    }
+    let Some(_) = require_program("chromium", &["--version"]) else { return };
     let ns = Namespace::new("ingress-web");
     let dir = TempDir::new("ingress-web");
     let [one, two] = ["one", "two"].map(|h| format!("{h}.{}.test", ns.name()));

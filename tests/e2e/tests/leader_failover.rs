@@ -1,7 +1,9 @@
 //! Kills the leader ten times while objects are being created. No acknowledged object may be lost, watches must
 //! continue without gaps, and a rollout in progress must finish.
 
-use kybern_e2e::{Namespace, ensure, eventually, eventually_within, kubectl_program, output, run, web_deployment};
+use kybern_e2e::{
+    Namespace, ensure, eventually, eventually_within, kubectl_program, output, require_env, run, web_deployment,
+};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -84,10 +86,7 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
 
 #[test]
 fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
-    if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: fault injection needs a dev cluster (KYBERN is not set)");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("survival");
     // The ConfigMap kube-root-ca.crt is created automatically. Start the watch after that, so that it sees only this
     // test's objects.

@@ -2,7 +2,7 @@
 //! network.
 
 use anyhow::Result;
-use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, web_deployment};
+use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, require_env, run, web_deployment};
 use serde_json::json;
 use std::net::Ipv4Addr;
 
@@ -45,10 +45,8 @@ fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String 
 
 #[test]
 fn a_service_gets_a_pool_address_that_a_node_announces() {
-    if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: the nodes must be on this machine's local network (KYBERN is not set)");
-        return;
-    }
+    // The nodes must be on this machine's local network, as in a dev cluster.
+    let Some(_) = require_env(["KYBERN"]) else { return };
     let ns = Namespace::new("lb-pool");
     let (first, last) = (node_network_address(201), node_network_address(202));
     let _pool = Pool::create(&format!("{first}-{last}"));
@@ -79,10 +77,8 @@ fn a_service_gets_a_pool_address_that_a_node_announces() {
 
 #[test]
 fn the_api_is_served_on_a_virtual_ip_that_its_certificates_cover() {
-    if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: only dev clusters are known to have a virtual IP (KYBERN is not set)");
-        return;
-    }
+    // Only dev clusters are known to have a virtual IP.
+    let Some(_) = require_env(["KYBERN"]) else { return };
     let virtual_ip = node_network_address(10);
     let server = format!("--server=https://{virtual_ip}:6443");
     // Retry, because other tests kill the leader.

@@ -3,7 +3,7 @@
 //!
 //! Needs a `kybern dev` cluster, and KYBERN_CSI_DRIVER must name an image built by `crates/csi-example/image.sh`.
 
-use kybern_e2e::{CsiDriver, Namespace, TempDir, ensure, eventually, eventually_within, run, run_kybern};
+use kybern_e2e::{CsiDriver, Namespace, TempDir, ensure, eventually, eventually_within, require_env, run, run_kybern};
 use std::time::Duration;
 
 const NODE: &str = "node-1";
@@ -86,9 +86,7 @@ fn wait_for_starts(ns: &Namespace, nodes: &str) {
 
 #[test]
 fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
-    let (Ok(image), Ok(_)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
-        return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
-    };
+    let Some([image, _]) = require_env(["KYBERN_CSI_DRIVER", "KYBERN"]) else { return };
     // The nodes of a dev cluster share the host's file system.
     let driver_dir = TempDir::new("lost-node");
     let ns = Namespace::new("lost-node");

@@ -1,7 +1,7 @@
 //! Tests that clusters survive the loss of servers: two servers and a witness survive losing either server, `kybern
 //! server recover` restores a cluster that has lost its majority, and servers can be removed on purpose.
 
-use kybern_e2e::{LocalServer, TempDir, changed_program, ensure, eventually, run_kybern};
+use kybern_e2e::{LocalServer, TempDir, changed_program, ensure, eventually, require_env, run_kybern};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Waits until `kybern server list` shows these Raft roles, in this order.
@@ -32,10 +32,7 @@ fn assert_config_maps(server: &LocalServer, names: &[&str]) {
 
 #[test]
 fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
-    if std::env::var_os("KYBERN").is_none() {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN"]) else { return };
     let dir = TempDir::new("witness");
     let mut first = LocalServer::start(&dir, "first", &[]);
     first.wait_until_ready();
@@ -70,10 +67,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
 
 #[test]
 fn recover_turns_the_surviving_server_into_a_new_cluster() {
-    if std::env::var_os("KYBERN").is_none() {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN"]) else { return };
     let dir = TempDir::new("recover");
     let mut lost_server = LocalServer::start(&dir, "lost", &[]);
     lost_server.wait_until_ready();
@@ -139,10 +133,7 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, write_count: &AtomicUsize
 
 #[test]
 fn servers_join_and_leave_under_load_without_losing_a_write() {
-    if std::env::var_os("KYBERN").is_none() {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN"]) else { return };
     let (dir, write_count) = (TempDir::new("resize"), AtomicUsize::new(0));
     let first = LocalServer::start(&dir, "first", &[]);
     first.wait_until_ready();

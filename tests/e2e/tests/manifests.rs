@@ -1,13 +1,13 @@
 //! Tests the servers' `manifests` directories: objects defined in a file on any server are applied, updated and pruned.
 
-use kybern_e2e::{Namespace, ensure, eventually, run};
+use kybern_e2e::{Namespace, ensure, eventually, require_env, run};
 use std::path::PathBuf;
 use std::process::Command;
 
 /// Returns the path of a file in a server's manifests directory. Returns `None` unless this is a `kybern dev` cluster,
 /// whose servers run on this machine.
 fn manifest_path(server: &str, file: &str) -> Option<PathBuf> {
-    let cluster = std::env::var("KYBERN_NAME").ok()?;
+    let [cluster] = require_env(["KYBERN_NAME"])?;
     let directory = format!("/var/lib/kybern/dev/{cluster}/{server}/server/manifests");
     Some(PathBuf::from(directory).join(file))
 }
@@ -41,12 +41,8 @@ fn wait_until_deleted(ns: &Namespace, name: &str) {
 
 #[test]
 fn files_on_any_server_are_applied_and_pruned() {
-    let (Some(first_server_file), Some(third_server_file)) =
-        (manifest_path("server-1", "e2e.yaml"), manifest_path("server-3", "e2e.yaml"))
-    else {
-        eprintln!("skipped: needs a dev cluster");
-        return;
-    };
+    let Some(first_server_file) = manifest_path("server-1", "e2e.yaml") else { return };
+    let Some(third_server_file) = manifest_path("server-3", "e2e.yaml") else { return };
     let ns = Namespace::new("manifests");
     let both_config_maps =
         |value: &str| [config_map(ns.name(), "a", value), config_map(ns.name(), "b", value)].join("---\n");
@@ -66,10 +62,7 @@ fn files_on_any_server_are_applied_and_pruned() {
 
 #[test]
 fn an_invalid_manifest_is_reported_until_it_is_corrected() {
-    let Some(file) = manifest_path("server-2", "e2e-invalid.yaml") else {
-        eprintln!("skipped: needs a dev cluster");
-        return;
-    };
+    let Some(file) = manifest_path("server-2", "e2e-invalid.yaml") else { return };
     let ns = Namespace::new("invalid");
     std::fs::write(&file, config_map(ns.name(), "UPPER", "one")).expect("a manifest");
     let reason = eventually("an event names the file", || {

@@ -1,6 +1,6 @@
 //! Tests of the pod network: reaching pods across nodes by pod IP, Service IP, DNS name and node port.
 
-use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web_deployment};
+use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, require_env, run, shell_pod, web_deployment};
 use serde_json::json;
 use std::process::Command;
 
@@ -48,7 +48,7 @@ fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port()
     let error =
         ns.run_expecting_error(&["get", "--raw", &format!("/api/v1/namespaces/{}/services/web:81/proxy/", ns.name())]);
     assert!(error.contains("no service port 81 found"), "{error}");
-    if std::env::var("KYBERN").is_ok() {
+    if require_env(["KYBERN"]).is_some() {
         let page = eventually("a dev cluster forwards the node port from loopback", || http_get_ok("127.0.0.1", port));
         assert!(page.contains("web-"), "{page}");
     }
@@ -82,9 +82,7 @@ fn dns_serves_names_from_the_custom_config_map() {
 /// `kybern net check` succeeds on every node.
 #[test]
 fn the_network_is_checked_from_every_node() {
-    let (Ok(kybern), Ok(kubeconfig)) = (std::env::var("KYBERN"), std::env::var("KUBECONFIG")) else {
-        return eprintln!("skipped: KYBERN is not set");
-    };
+    let Some([kybern, kubeconfig]) = require_env(["KYBERN", "KUBECONFIG"]) else { return };
     let check = |extra_args: &[&str]| {
         let args = ["net", "check", "--kubeconfig", &kubeconfig];
         let out = Command::new(&kybern).args(args).args(extra_args).output().expect("kybern net check");

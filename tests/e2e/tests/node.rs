@@ -1,6 +1,6 @@
 //! Tests how a node applies a pod's settings: host names, resources, security, container start order and debugging.
 
-use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, run, shell_pod};
+use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, require_env, run, shell_pod};
 use std::time::Duration;
 
 /// Returns a pod whose main container sleeps. `spec` and `container` are extra YAML lines for the pod's spec and for
@@ -106,13 +106,13 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
         eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p", "-c", name])?.contains("up"), String::new));
     }
     ns.run(&["delete", "pod", "p"]);
-    // Only dev clusters share this machine's file system, so the file is missing on other clusters.
-    let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());
-    if let Ok(termination_log) = std::fs::read_to_string(&path) {
-        let order: Vec<&str> = termination_log.lines().filter_map(|l| l.split(' ').nth(1)).collect();
-        assert_eq!(order, ["main", "second", "first"]);
-        std::fs::remove_dir_all(format!("/tmp/kybern-e2e-{}", ns.name())).unwrap();
-    }
+    // Only dev clusters share this machine's file system.
+    let Some(_) = require_env(["KYBERN_NAME"]) else { return };
+    let log_dir = format!("/tmp/kybern-e2e-{}", ns.name());
+    let termination_log = std::fs::read_to_string(format!("{log_dir}/ends")).unwrap();
+    let order: Vec<&str> = termination_log.lines().filter_map(|l| l.split(' ').nth(1)).collect();
+    assert_eq!(order, ["main", "second", "first"]);
+    std::fs::remove_dir_all(log_dir).unwrap();
 }
 
 #[test]

@@ -1,19 +1,10 @@
 //! Tests with kubectl 1.20 from Debian 12, whose path is in `KUBECTL_OLD`.
 
-use kybern_e2e::{Kubectl, Namespace, shell_pod, table_cells, web_deployment};
-
-/// Returns the path of the old client, or `None` if it is missing.
-fn old_kubectl() -> Option<String> {
-    let program = std::env::var("KUBECTL_OLD").ok().filter(|p| std::path::Path::new(p).exists());
-    if program.is_none() {
-        eprintln!("skipped: KUBECTL_OLD is not the path of kubectl 1.20 (tests/e2e/run.sh downloads it)");
-    }
-    program
-}
+use kybern_e2e::{Kubectl, Namespace, ensure, eventually, require_env, shell_pod, table_cells, web_deployment};
 
 #[test]
 fn the_old_client_reads_and_writes() {
-    let Some(program) = old_kubectl() else { return };
+    let Some([program]) = require_env(["KUBECTL_OLD"]) else { return };
     let ns = Namespace::new("old");
     let client = ns.client().with_program(&program);
     let kubectl = |args: &[&str]| client.run(args, None).unwrap().trim_end().to_owned();
@@ -42,12 +33,15 @@ fn the_old_client_reads_and_writes() {
     assert_eq!(kubectl(&["create", "configmap", "c", "--from-literal=a=1"]), "configmap/c created");
     assert_eq!(kubectl(&["auth", "can-i", "create", "pods"]), "yes");
     assert!(kubectl(&["delete", "deployment", "web"]).starts_with("deployment.apps \"web\" deleted"));
-    assert!(Kubectl::new().with_program(&program).run(&["get", "nodes"], None).unwrap().contains("Ready"));
+    eventually("all nodes are ready", || {
+        let nodes = Kubectl::new().with_program(&program).run(&["get", "nodes", "--no-headers"], None)?;
+        ensure(!nodes.is_empty() && nodes.lines().all(|row| table_cells(row)[1] == "Ready"), || nodes.clone())
+    });
 }
 
 #[test]
 fn the_old_client_supports_logs_exec_and_cp() {
-    let Some(program) = old_kubectl() else { return };
+    let Some([program]) = require_env(["KUBECTL_OLD"]) else { return };
     let ns = Namespace::new("oldstream");
     ns.apply(&shell_pod("p", "echo up; sleep 3600"));
     ns.wait_for_log("p", "up");

@@ -1,6 +1,6 @@
 //! Tests backup and restore with data written by an older release. tests/compatibility/upgrade.sh creates that data.
 
-use kybern_e2e::{Kybern, LocalServer, TempDir};
+use kybern_e2e::{Kybern, LocalServer, TempDir, require_env};
 use serde_json::Value;
 use std::process::Command;
 
@@ -19,11 +19,9 @@ fn objects(list: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs data that an older release has written: run tests/compatibility/upgrade.sh"]
 fn the_data_of_an_older_release_is_saved_and_restored() {
-    let (Ok(program), Ok(old_dir)) = (std::env::var("KYBERN"), std::env::var("KYBERN_OLD_DATA")) else {
-        eprintln!("skipped: KYBERN_OLD_DATA is not set, see tests/compatibility/upgrade.sh");
-        return;
-    };
+    let Some([program, old_dir]) = require_env(["KYBERN", "KYBERN_OLD_DATA"]) else { return };
     let (kybern, dir) = (Kybern { program, kubeconfig: String::new() }, TempDir::new("upgrade"));
     let expected = objects(&std::fs::read_to_string(format!("{old_dir}/objects.json")).expect("the objects"));
     assert!(expected.len() > 20, "{} objects", expected.len());

@@ -1,7 +1,7 @@
 //! Tests a power failure on a node. The test is in a separate file, because no other test may use the node at the same
 //! time.
 
-use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
+use kybern_e2e::{Namespace, ensure, eventually, require_env, shell_pod};
 use std::process::Command;
 
 /// Runs `kybern dev VERB node-1` on the cluster under test.
@@ -70,9 +70,7 @@ fn pin_to_node(pod: &str) -> String {
 
 #[test]
 fn a_database_keeps_its_data_when_its_node_loses_power() {
-    if std::env::var("KYBERN").is_err() {
-        return eprintln!("skipped: fault injection needs a dev cluster (KYBERN is not set)");
-    }
+    let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("reboot");
     ns.apply(&workloads());
     let read = |file: &str| ns.kubectl(&["exec", "db-0", "--", "cat", file]);

@@ -1,7 +1,7 @@
 //! Tests pulling from a private registry. Debian's docker-registry runs in each node's network namespace, with TLS and
 //! a password. Needs a `kybern dev` cluster, and DOCKER_REGISTRY must point to the registry binary.
 
-use kybern_e2e::{Namespace, TempDir, ensure, eventually, node_netns, shell_pod};
+use kybern_e2e::{Namespace, TempDir, ensure, eventually, node_netns, require_env, shell_pod};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -120,10 +120,8 @@ fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
 
 #[test]
 fn a_private_registry_needs_the_password_and_nodes_share_layers() {
-    let (Ok(registry_program), Ok(cluster), Ok(kybern)) =
-        (std::env::var("DOCKER_REGISTRY"), std::env::var("KYBERN_NAME"), std::env::var("KYBERN"))
-    else {
-        return eprintln!("skipped: needs DOCKER_REGISTRY and a dev cluster");
+    let Some([registry_program, cluster, kybern]) = require_env(["DOCKER_REGISTRY", "KYBERN_NAME", "KYBERN"]) else {
+        return;
     };
     let scratch = TempDir::new("registry");
     create_credentials(&scratch);

@@ -2,7 +2,7 @@
 //! file, because no other test may use the cluster at the same time.
 
 use anyhow::{Result, anyhow};
-use kybern_e2e::{Kybern, Namespace, TempDir, ensure, eventually, under_load, web_deployment};
+use kybern_e2e::{Kybern, Namespace, TempDir, ensure, eventually, require_env, under_load, web_deployment};
 
 const SERVERS: [&str; 3] = ["server-1", "server-2", "server-3"];
 
@@ -14,7 +14,8 @@ struct DevCluster {
 
 impl DevCluster {
     fn from_env() -> Option<Self> {
-        Some(Self { kybern: Kybern::from_env()?, name: std::env::var("KYBERN_NAME").ok()? })
+        let [name] = require_env(["KYBERN_NAME"])?;
+        Some(Self { kybern: Kybern::from_env()?, name })
     }
 
     /// Runs `kybern dev VERB HOST`.
@@ -75,10 +76,7 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
 
 #[test]
 fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
-    let Some(cluster) = DevCluster::from_env() else {
-        eprintln!("skipped: KYBERN or KYBERN_NAME is not set");
-        return;
-    };
+    let Some(cluster) = DevCluster::from_env() else { return };
     let (kybern, ns, dir) = (&cluster.kybern, Namespace::new("restore"), TempDir::new("restore"));
     ns.apply(&web_deployment("web", 2));
     ns.wait_for_rollout("web");

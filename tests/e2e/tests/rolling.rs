@@ -1,6 +1,6 @@
 //! Tests a rolling restart of all servers under load. Clients that retry see no failed request.
 
-use kybern_e2e::{Kubectl, Namespace, eventually, eventually_within, run};
+use kybern_e2e::{Kubectl, Namespace, eventually, eventually_within, require_env, run};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -22,10 +22,7 @@ fn servers() -> Vec<String> {
 
 #[test]
 fn no_request_fails_while_the_servers_are_restarted() {
-    let (Ok(python), Ok(cluster)) = (std::env::var("KYBERN_PYTHON"), std::env::var("KYBERN_NAME")) else {
-        eprintln!("skipped: needs a dev cluster and the Python client");
-        return;
-    };
+    let Some([python, cluster]) = require_env(["KYBERN_PYTHON", "KYBERN_NAME"]) else { return };
     let server_urls = servers();
     let ns = Namespace::new("rolling");
     let program = "../clients/python/load.py";

@@ -2,7 +2,7 @@
 //!
 //! The test is in a separate file, because it replaces credentials that other tests use.
 
-use kybern_e2e::{Kubectl, Namespace, TempDir, ensure, eventually, output, run, shell_pod};
+use kybern_e2e::{Kubectl, Namespace, TempDir, ensure, eventually, output, require_env, run, shell_pod};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,8 +16,8 @@ struct Cluster {
 
 impl Cluster {
     fn from_env() -> Option<Self> {
-        let var = |name| std::env::var(name).ok();
-        Some(Self { program: var("KYBERN")?, name: var("KYBERN_NAME")?, kubeconfig: var("KUBECONFIG")? })
+        let [program, name, kubeconfig] = require_env(["KYBERN", "KYBERN_NAME", "KUBECONFIG"])?;
+        Some(Self { program, name, kubeconfig })
     }
 
     fn data_dir(&self, host: &str) -> String {
@@ -104,10 +104,7 @@ fn ca_bundle_in_pod(ns: &Namespace) -> String {
 
 #[test]
 fn all_certificates_and_cas_are_rotated_under_load() {
-    let Some(cluster) = Cluster::from_env() else {
-        eprintln!("skipped: KYBERN is not set");
-        return;
-    };
+    let Some(cluster) = Cluster::from_env() else { return };
     let (ns, dir) = (Namespace::new("rotation"), TempDir::new("rotation"));
     ns.apply(&shell_pod("client", "sleep 3600"));
     ns.wait_until_ready("client");

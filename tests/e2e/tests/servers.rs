@@ -1,6 +1,6 @@
 //! Tests that a write through one server is immediately visible through every other server.
 
-use kybern_e2e::{Kubectl, run, shell_pod};
+use kybern_e2e::{Kubectl, require, run, shell_pod};
 
 const ROUNDS: usize = 8;
 
@@ -27,10 +27,7 @@ impl Drop for NamespaceGuard {
 #[test]
 fn writes_through_one_server_take_effect_on_all_others() {
     let servers = servers();
-    if servers.len() < 2 {
-        eprintln!("skipped: the cluster has one server");
-        return;
-    }
+    let Some(_) = require("a cluster with two servers", servers.get(1)) else { return };
     for round in 0..ROUNDS {
         let (one, other) = (&servers[round % servers.len()], &servers[(round + 1) % servers.len()]);
         let name = format!("honoured-{round}-{}", std::process::id());

@@ -2,7 +2,7 @@
 //! agent, containerd or a shim is killed. The tests run on demand (`-- --ignored`), and `CYCLES` sets the number of
 //! pods.
 
-use kybern_e2e::{Namespace, ensure, eventually_within, shell_pod};
+use kybern_e2e::{Namespace, ensure, eventually_within, require_env, shell_pod};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ struct Node {
 
 impl Node {
     fn first() -> Option<Self> {
-        let cluster = std::env::var("KYBERN_NAME").ok()?;
+        let [cluster] = require_env(["KYBERN_NAME"])?;
         let node_dir = |base: &str| Path::new(base).join(&cluster).join("node-1");
         let (data_dir, run_dir) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
         assert!(run_dir.join("containerd.pid").exists(), "no containerd.pid in {}", run_dir.display());
@@ -101,7 +101,7 @@ fn kill(pid: i32) {
 #[test]
 #[ignore = "takes minutes: run on demand"]
 fn pods_that_come_and_go_leave_nothing() {
-    let Some(node) = Node::first() else { return eprintln!("skipped: needs a dev cluster") };
+    let Some(node) = Node::first() else { return };
     let ns = Namespace::new("leaks");
     ns.apply(&shell_pod("warm-up", "exit 0"));
     ns.run(&["delete", "pod", "warm-up"]);
@@ -134,7 +134,7 @@ fn next_random(state: &mut u64) -> usize {
 #[test]
 #[ignore = "takes minutes: run on demand"]
 fn pods_terminate_correctly_while_processes_are_killed() {
-    let Some(node) = Node::first() else { return eprintln!("skipped: needs a dev cluster") };
+    let Some(node) = Node::first() else { return };
     let program = std::env::var("KYBERN").expect("KYBERN");
     let before = node.count_resources();
     let mut seed = u64::from(std::process::id()) | 1;

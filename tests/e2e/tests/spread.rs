@@ -1,13 +1,13 @@
 //! Tests of spreading a workload's pods over two nodes: evenly, or one on each.
 
-use kybern_e2e::{Namespace, ensure, eventually, run, web_deployment};
+use kybern_e2e::{Namespace, ensure, eventually, require, run, web_deployment};
 use std::collections::BTreeMap;
 
 /// Returns a Deployment that is restricted to two of the cluster's nodes, or `None` if there is only one node. `rule`
 /// is YAML to add to the pod spec.
 fn deployment_on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
     let nodes = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).expect("nodes");
-    let (first, rest) = nodes.split_once(' ')?;
+    let (first, rest) = require("a cluster with two nodes", nodes.split_once(' '))?;
     let second = rest.split(' ').next()?;
     let terms = format!(
         "[{{ matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{first}, {second}] }}] }}]"
@@ -33,9 +33,7 @@ fn pods_are_spread_evenly() {
     let ns = Namespace::new("spread");
     let rule = "      topologySpreadConstraints:\n      - { maxSkew: 1, topologyKey: kubernetes.io/hostname, \
                 whenUnsatisfiable: DoNotSchedule, labelSelector: { matchLabels: { app: even } } }\n";
-    let Some(manifest) = deployment_on_two_nodes("even", 4, rule) else {
-        return eprintln!("skipped: the cluster has one node");
-    };
+    let Some(manifest) = deployment_on_two_nodes("even", 4, rule) else { return };
     ns.apply(&manifest);
     ns.wait_for_rollout("even");
     let pod_counts = pods_by_node(&ns).unwrap();
@@ -47,9 +45,7 @@ fn pods_with_anti_affinity_wait_for_a_separate_node() {
     let ns = Namespace::new("apart");
     let rule = "        podAntiAffinity:\n          requiredDuringSchedulingIgnoredDuringExecution:\n          \
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: lone } } }\n";
-    let Some(manifest) = deployment_on_two_nodes("lone", 3, rule) else {
-        return eprintln!("skipped: the cluster has one node");
-    };
+    let Some(manifest) = deployment_on_two_nodes("lone", 3, rule) else { return };
     ns.apply(&manifest);
     eventually("two pods have a node each, and the third has none", || {
         let pod_counts = pods_by_node(&ns)?;

@@ -1,18 +1,14 @@
 //! Tests of error messages: a failed command prints one line with the cause and the remedy, and exits with a non-zero
 //! status.
 
-use kybern_e2e::{TempDir, eventually, free_port, run};
+use kybern_e2e::{TempDir, eventually, free_port, require_env, run};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 /// Returns the path of the `kybern` program under test, or `None` if `KYBERN` is not set.
 fn program_path() -> Option<PathBuf> {
-    let program = std::env::var("KYBERN").ok().map(PathBuf::from);
-    if program.is_none() {
-        eprintln!("skipped: KYBERN is not set");
-    }
-    program
+    require_env(["KYBERN"]).map(|[program]| PathBuf::from(program))
 }
 
 /// Returns the only error line of a failed command.

@@ -1,6 +1,6 @@
 //! Tests how `kybern status` and `kybern doctor` report pods with problems.
 
-use kybern_e2e::{Namespace, ensure, eventually, run_kybern, shell_pod};
+use kybern_e2e::{Namespace, ensure, eventually, require_env, run_kybern, shell_pod};
 
 /// Runs a `kybern` command that must fail, and returns its standard output.
 fn run_failing(args: &[&str]) -> String {
@@ -12,10 +12,7 @@ fn run_failing(args: &[&str]) -> String {
 
 #[test]
 fn problems_are_explained_until_they_are_solved() {
-    if std::env::var_os("KYBERN_NAME").is_none() {
-        eprintln!("skipped: needs a dev cluster");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("status");
     let crashing_pod = shell_pod("crashing", "echo the table is missing >&2; exit 3");
     ns.apply(&crashing_pod.replace("restartPolicy: Never", "restartPolicy: Always"));

@@ -1,6 +1,6 @@
 //! Tests a rolling upgrade. The test is in a separate file, because it restarts all servers and nodes.
 
-use kybern_e2e::{Namespace, TempDir, changed_program, ensure, eventually, run_kybern, shell_pod};
+use kybern_e2e::{Namespace, TempDir, changed_program, ensure, eventually, require_env, run_kybern, shell_pod};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -27,10 +27,7 @@ fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
 
 #[test]
 fn all_hosts_get_the_new_program_and_containers_keep_running() {
-    if std::env::var_os("KYBERN").is_none() || std::env::var_os("KYBERN_NAME").is_none() {
-        eprintln!("skipped: needs a dev cluster");
-        return;
-    }
+    let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let dir = TempDir::new("upgrade");
     let new_program = changed_program(&dir);
     let ns = Namespace::new("upgrade");

@@ -161,12 +161,12 @@ impl Authenticator for AdminAuthenticator {
 
 /// Runs the real kubectl binary against a server.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs kubectl on the machine"]
 async fn kubectl_commands_that_send_protobuf_succeed() {
+    let Some(program) = kybern_prerequisites::require_kubectl() else { return };
     let server = Builder::default().authenticator(Arc::new(AdminAuthenticator)).start().await;
     let listener = crate::sockets::serve(&server).await;
     for command in TYPED_COMMANDS {
-        let mut kubectl = tokio::process::Command::new("kubectl");
+        let mut kubectl = tokio::process::Command::new(&program);
         kubectl.env("KUBECONFIG", "/dev/null").arg(format!("--server=http://{}", listener.address));
         kubectl.args(command.split(' ').map(|word| word.replace('_', " ")));
         let output = kubectl.output().await.expect("kubectl");

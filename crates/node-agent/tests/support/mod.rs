@@ -9,6 +9,7 @@ use kybern_node_agent::images::import::Importer;
 use kybern_node_agent::runtime::containerd::{Containerd, find_program};
 use kybern_node_agent::teardown;
 use kybern_node_network::net::link::Links;
+use kybern_prerequisites::require;
 use std::path::Path;
 
 /// The test image.
@@ -23,10 +24,7 @@ where
     T: FnOnce(Paths, String) -> F + Send + 'static,
     F: Future<Output = ()> + 'static,
 {
-    if find_program("containerd").is_none() {
-        eprintln!("SKIPPED: containerd is not installed");
-        return;
-    }
+    let Some(_) = require("containerd", find_program("containerd")) else { return };
     let cgroup_root = format!("/kybern-test/{name}-{}", std::process::id());
     let thread = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("cannot create a network namespace");

@@ -6,6 +6,7 @@ use crate::cni::Backend;
 use crate::net::netns;
 use crate::net::test_network::TestNetwork;
 use kybern_node_support::testing::write_program;
+use kybern_prerequisites::require;
 use std::str::FromStr;
 
 const UFW: &str = include_str!("testdata/ufw.rules");
@@ -240,9 +241,8 @@ fn iptables_legacy_rules_are_supported() {
     let sh = |line: &'static str| {
         test_network.run("node", move || std::process::Command::new("sh").args(["-c", line]).status())
     };
-    if !sh("iptables -P FORWARD DROP && iptables-legacy -P FORWARD DROP").unwrap().success() {
-        return eprintln!("skipped: this machine does not have both variants of iptables");
-    }
+    let has_both = sh("iptables -P FORWARD DROP && iptables-legacy -P FORWARD DROP").unwrap().success();
+    let Some(()) = require("both variants of iptables", has_both.then_some(())) else { return };
     let outcome = netns::run_in_async(&netns::path(&test_network.namespace("node")), || async {
         let drops_per_table =
             async || Ok::<_, io::Error>(list_tables().await?.iter().map(drops_by_default).collect::<Vec<_>>());
