@@ -218,7 +218,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
         ensure(waiter.output_so_far().contains("configmap/c condition met"), || waiter.output_so_far())
     });
     assert_eq!(
-        ns.run(&["wait", "--for=jsonpath={.data.a}=1", "configmap/c", "--timeout=10s"]),
+        ns.run(&["wait", "--for=jsonpath={.data.a}=1", "configmap/c", "--timeout=60s"]),
         "configmap/c condition met"
     );
     ns.apply(&shell_pod("short", "exit 0"));

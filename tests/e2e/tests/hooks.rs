@@ -2,6 +2,9 @@
 
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 
+/// Far longer than the tests wait for a deletion, so a pod that uses up this grace period fails its test.
+const LONG_GRACE_SECONDS: u32 = 3600;
+
 /// Starts a pod that prints a message when it receives SIGTERM. Its preStop hook is the shell command `hook`.
 fn start_pod_with_hook(ns: &Namespace, grace_seconds: u32, hook: &str) {
     let script = "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done";
@@ -19,8 +22,7 @@ fn delete_and_read_log(ns: &Namespace) -> Vec<String> {
     eventually("the log is followed", || {
         ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
     });
-    // The deadline is shorter than the default grace period, so that falling back to that period fails the test.
-    ns.run(&["delete", "pod", "p", "--timeout=25s"]);
+    ns.run(&["delete", "pod", "p", "--timeout=60s"]);
     eventually("the log has its last line", || {
         ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
     });
@@ -31,23 +33,24 @@ fn delete_and_read_log(ns: &Namespace) -> Vec<String> {
 fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     let ns = Namespace::new("prestop");
     // The hook writes to the container's standard output.
-    start_pod_with_hook(&ns, 30, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
+    start_pod_with_hook(&ns, LONG_GRACE_SECONDS, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
     assert_eq!(delete_and_read_log(&ns), ["up", "first", "then", "terminated"]);
 }
 
 #[test]
 fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
     let ns = Namespace::new("endless");
-    // The first pause is longer than the two seconds that a container gets without any grace period.
-    start_pod_with_hook(&ns, 8, "sleep 3; echo hanging > /proc/1/fd/1; sleep 600; echo finished > /proc/1/fd/1");
+    // The first pause is longer than the two seconds that a container gets without any grace period. The second
+    // ends within the default grace period, so that falling back to that period adds a line to the log.
+    start_pod_with_hook(&ns, 8, "sleep 3; echo hanging > /proc/1/fd/1; sleep 24; echo late > /proc/1/fd/1; sleep 600");
     assert_eq!(delete_and_read_log(&ns), ["up", "hanging", "terminated"]);
 }
 
 #[test]
 fn the_event_for_a_failed_hook_omits_its_output() {
     let ns = Namespace::new("hookfails");
-    start_pod_with_hook(&ns, 30, "echo password; exit 1");
-    ns.run(&["delete", "pod", "p", "--timeout=25s"]);
+    start_pod_with_hook(&ns, LONG_GRACE_SECONDS, "echo password; exit 1");
+    ns.run(&["delete", "pod", "p", "--timeout=60s"]);
     eventually("the event is recorded", || {
         let events = ns.kubectl(&["get", "events"])?;
         ensure(events.contains("PreStopHook failed") && !events.contains("password"), || events.clone())

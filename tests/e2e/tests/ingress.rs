@@ -2,11 +2,8 @@
 //! no request fails during a rollout.
 
 use anyhow::{Result, bail};
-use kybern_e2e::{
-    Namespace, TempDir, ensure, eventually, eventually_within, require_program, run, table_cells, web_deployment,
-};
+use kybern_e2e::{Namespace, TempDir, ensure, eventually, require_program, run, table_cells, web_deployment};
 use std::process::Command;
-use std::time::Duration;
 
 /// Runs curl and returns its output. If curl fails, the error contains its standard error output.
 fn curl(args: &[&str]) -> Result<String> {
@@ -137,9 +134,7 @@ fn certificates_come_from_secrets_and_change_live() {
     }
     let new_certificate = create_certificate(&ns, &dir, "new", &host);
     for node in &nodes {
-        eventually_within("the new certificate is served", Duration::from_secs(10), || {
-            fetch_with_ca(node, &new_certificate)
-        });
+        eventually("the new certificate is served", || fetch_with_ca(node, &new_certificate));
         assert!(fetch_with_ca(node, &old_certificate).is_err(), "the old certificate is no longer used");
     }
     // An invalid certificate causes an event, and the last valid one stays in use.

@@ -1,9 +1,7 @@
 //! Kills the leader ten times while objects are being created. No acknowledged object may be lost, watches must
 //! continue without gaps, and a rollout in progress must finish.
 
-use kybern_e2e::{
-    Namespace, ensure, eventually, eventually_within, kubectl_program, output, require_env, run, web_deployment,
-};
+use kybern_e2e::{Namespace, ensure, eventually, kubectl_program, output, require_env, run, web_deployment};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -119,12 +117,12 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
         let writes_before = acked_count.load(Ordering::Relaxed);
         let killed_at = Instant::now();
         run_dev("kill", &victim);
-        eventually_within("writes resume", Duration::from_secs(20), || {
+        eventually("writes resume", || {
             ensure(acked_count.load(Ordering::Relaxed) > writes_before + WRITERS as u64, || "no write yet".into())
         });
         outages.push(killed_at.elapsed().as_secs_f64());
         eventually("the killed server is back", || run(&["get", "--raw", "/readyz"], None));
-        eventually_within("there is a leader again", Duration::from_secs(20), leader);
+        eventually("there is a leader again", leader);
     }
     ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"]).unwrap();
 

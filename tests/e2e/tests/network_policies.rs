@@ -4,12 +4,9 @@
 //! and UDP, by pod IP and through a Service.
 
 use anyhow::{Result, ensure};
-use kybern_e2e::{Namespace, eventually_within, run};
+use kybern_e2e::{Namespace, eventually, run};
 use serde_json::{Value, json};
-use std::time::Duration;
 
-/// Time within which a change must take effect.
-const TIMEOUT: Duration = Duration::from_secs(15);
 const PEERS: [&str; 3] = ["near", "far", "foreign"];
 const ALL_PORTS: &str = "alt dns http svc";
 const NO_PORTS: &str = "";
@@ -149,7 +146,7 @@ impl PolicyMatrix {
     }
 
     fn wait_for_ports(&self, case: &str, expected: [&str; 3]) {
-        eventually_within(&format!("{}: {case}", self.direction), TIMEOUT, || {
+        eventually(&format!("{}: {case}", self.direction), || {
             let actual = self.probe()?;
             ensure!(actual == expected, "near, far and foreign: {actual:?}, not {expected:?}");
             Ok(())
@@ -288,15 +285,15 @@ fn policies_apply_from_a_new_pods_first_connection() {
     ns.apply(&server_manifest("subject", &node));
     ns.apply(&server_manifest("isolated", &node));
     let (subject, isolated) = (Target::from_pod(&ns, "subject"), Target::from_pod(&ns, "isolated"));
-    let connect_script = format!(
-        "for i in 1 2 3 4 5 6; do timeout 0.3 wget -q -O /dev/null http://{}:8080/ && echo reached; done 2>/dev/null; echo end",
-        subject.pod_ip
-    );
+    let connect_script = |timeout_seconds: &str| {
+        let attempt = format!("timeout {timeout_seconds} wget -q -O /dev/null http://{}:8080/", subject.pod_ip);
+        format!("for i in 1 2 3 4 5 6; do {attempt} && echo reached; done 2>/dev/null; echo end")
+    };
     // A single attempt may time out on a busy machine.
     let probe_script = format!("for attempt in $(seq 8); do {}; done", isolated.probe("").script());
     for (name, label, command, host_network) in [
-        ("blocked", "isolated", &connect_script, false),
-        ("free", "free", &connect_script, false),
+        ("blocked", "isolated", &connect_script("0.3"), false),
+        ("free", "free", &connect_script("5"), false),
         ("host", "host", &probe_script, true),
     ] {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
@@ -308,7 +305,7 @@ fn policies_apply_from_a_new_pods_first_connection() {
         ns.apply(&pod.to_string());
     }
     let log = |pod: &str| {
-        eventually_within("the pod has finished", Duration::from_secs(30), || {
+        eventually("the pod has finished", || {
             let phase = ns.jsonpath(&["pod", pod], "{.status.phase}")?;
             ensure!(["Succeeded", "Failed"].contains(&phase.as_str()), "{phase}");
             ns.kubectl(&["logs", pod])

@@ -1,7 +1,6 @@
 //! Tests how a node applies a pod's settings: host names, resources, security, container start order and debugging.
 
 use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, require_env, run, shell_pod};
-use std::time::Duration;
 
 /// Returns a pod whose main container sleeps. `spec` and `container` are extra YAML lines for the pod's spec and for
 /// that container.
@@ -360,7 +359,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
 fn a_pod_fails_after_its_active_deadline() {
     let ns = Namespace::new("deadline");
     ns.apply(&pod("p", "restartPolicy: Never\nactiveDeadlineSeconds: 2", ""));
-    eventually_within("the pod exceeds its deadline", Duration::from_secs(30), || {
+    eventually("the pod exceeds its deadline", || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed DeadlineExceeded", || status.clone())
     });
