@@ -1,7 +1,6 @@
 //! Tests how a node applies a pod's settings: host names, resources, security, container start order and debugging.
 
-use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, run, shell_pod};
-use std::time::Duration;
+use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, require_env, run, shell_pod};
 
 /// Returns a pod whose main container sleeps. `spec` and `container` are extra YAML lines for the pod's spec and for
 /// that container.
@@ -106,13 +105,13 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
         eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p", "-c", name])?.contains("up"), String::new));
     }
     ns.run(&["delete", "pod", "p"]);
-    // Only dev clusters share this machine's file system, so the file is missing on other clusters.
-    let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());
-    if let Ok(termination_log) = std::fs::read_to_string(&path) {
-        let order: Vec<&str> = termination_log.lines().filter_map(|l| l.split(' ').nth(1)).collect();
-        assert_eq!(order, ["main", "second", "first"]);
-        std::fs::remove_dir_all(format!("/tmp/kybern-e2e-{}", ns.name())).unwrap();
-    }
+    // Only dev clusters share this machine's file system.
+    let Some(_) = require_env(["KYBERN_NAME"]) else { return };
+    let log_dir = format!("/tmp/kybern-e2e-{}", ns.name());
+    let termination_log = std::fs::read_to_string(format!("{log_dir}/ends")).unwrap();
+    let order: Vec<&str> = termination_log.lines().filter_map(|l| l.split(' ').nth(1)).collect();
+    assert_eq!(order, ["main", "second", "first"]);
+    std::fs::remove_dir_all(log_dir).unwrap();
 }
 
 #[test]
@@ -360,7 +359,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
 fn a_pod_fails_after_its_active_deadline() {
     let ns = Namespace::new("deadline");
     ns.apply(&pod("p", "restartPolicy: Never\nactiveDeadlineSeconds: 2", ""));
-    eventually_within("the pod exceeds its deadline", Duration::from_secs(30), || {
+    eventually("the pod exceeds its deadline", || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed DeadlineExceeded", || status.clone())
     });
