@@ -113,7 +113,8 @@ impl NodeAuthorizer {
         let Some(node) = request.user.node_name().filter(|node| !node.is_empty()) else {
             return Decision::NoOpinion(String::new());
         };
-        if !NODE_RULES.iter().any(|rule| rule.covers(request)) {
+        // An access review that names the subresource in `resource` would match a rule, but none of the scopes.
+        if request.resource.contains('/') || !NODE_RULES.iter().any(|rule| rule.covers(request)) {
             return Decision::NoOpinion(String::new());
         }
         let scope = SCOPED_RESOURCES.iter().find(|(group, resource, subresource, _)| {

@@ -57,16 +57,17 @@ pub(crate) fn covers_path(pattern: &str, path: &str) -> bool {
     }
 }
 
+/// Returns true if `pattern` matches the resource. An access review may pass `pods/status` as the resource, with an
+/// empty subresource.
 pub(crate) fn covers_resource(pattern: &str, resource: &str, subresource: &str) -> bool {
     if pattern == WILDCARD {
         return true;
     }
-    match pattern.split_once('/') {
-        None => subresource.is_empty() && pattern == resource,
-        Some((parent, sub)) => {
-            !subresource.is_empty() && sub == subresource && (parent == WILDCARD || parent == resource)
-        }
+    if subresource.is_empty() {
+        return pattern == resource;
     }
+    let matches_parent = |parent: &str| parent == WILDCARD || parent == resource;
+    pattern.split_once('/').is_some_and(|(parent, sub)| sub == subresource && matches_parent(parent))
 }
 
 #[cfg(test)]
@@ -114,6 +115,11 @@ mod tests {
             ("get|core|pods", "get core pods log", false),
             ("get|core|pods/log", "get core pods log", true),
             ("get|core|pods/log", "get core pods", false),
+            ("get|core|pods/log", "get core pods/log", true),
+            ("get|core|pods/log", "get core pods/exec", false),
+            ("get|core|pods", "get core pods/log", false),
+            ("get|core|*", "get core pods/log", true),
+            ("get|core|*/scale", "get core pods/scale", false),
             ("get|core|*/scale", "get core pods scale", true),
             ("get|core|*/scale", "get core pods log", false),
             ("get|core|*/scale", "get core pods", false),

@@ -218,6 +218,14 @@ fn node_may_only_access_its_own_objects() {
     }
 }
 
+#[test]
+fn a_subresource_in_the_resource_does_not_bypass_the_scope() {
+    let mut request = attributes(&user("system:node:n1,system:nodes"), "create ns - serviceaccounts/token other");
+    (request.resource, request.subresource) = ("serviceaccounts/token".into(), String::new());
+    let decision = UnionAuthorizer::new().authorize(&request, &lister());
+    assert!(!matches!(decision, Decision::Allow(_)), "{decision:?}");
+}
+
 /// One line of `cases/node.txt`.
 struct NodeCase {
     namespace: &'static str,
