@@ -251,8 +251,14 @@ fn check_pods(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<
                 _ => Err("can only list/watch pods with spec.nodeName field selector".to_owned()),
             }
         }
+        // A write to a pod that is already gone gets 404. If the pod exists after all, NodeRestriction checks its node.
+        verb if verb != "get" && is_missing_pod(request, objects) => Ok(()),
         _ => check_own_pod(node, request, objects),
     }
+}
+
+fn is_missing_pod(request: &Attributes, objects: &dyn Lister) -> bool {
+    !request.name.is_empty() && objects.get("", "pods", &request.namespace, &request.name).is_none()
 }
 
 fn check_own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {

@@ -233,9 +233,9 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
     kybern_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
 }
 
-/// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 for a deleted
-/// pod, but admission may also return 403 for an existing one. Only the watch on the pod, `latest_pod`, can tell the
-/// two apart.
+/// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 if a pod on
+/// another node has taken over the name, but admission may also return 403 for an existing pod. Only the watch on the
+/// pod, `latest_pod`, can tell the two apart.
 async fn ignore_if_gone<T>(error: Status, mut latest_pod: watch::Receiver<Option<T>>) -> Result<()> {
     let is_gone = if error.reason == Reason::Forbidden {
         let deletion = async move { latest_pod.wait_for(Option::is_none).await.is_ok() };
