@@ -59,7 +59,7 @@ use crate::runtime::events::ContainerEvent;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::Delta;
+use kybern_client::store::{Delta, Item};
 use kybern_client::write::{DeleteOptions, ObjectPath};
 use kybern_wire::cri as pb;
 use network_cleanup::NetworkCleanup;
@@ -319,39 +319,57 @@ impl PodWorkers {
         }
     }
 
-    /// Stores the mirror pod for a static pod. Deletes the mirror pod if the static pod no longer exists.
-    fn handle_mirror_pod(&mut self, static_uid: String, mirror: Option<Object>) {
-        let handle = self.handles.get(&static_uid);
-        match (mirror, handle) {
-            (Some(mirror), Some(handle)) => {
+    /// Stores the mirror pod of a static pod. Deletes the mirror pod if no static pod has this UID and its name: any
+    /// user can create a pod whose mirror annotation names another pod.
+    fn add_mirror_pod(&self, static_uid: String, mirror: Object) {
+        let is_mirrored = |handle: &&PodWorkerHandle| {
+            let (pod, metadata) = (&handle.involved_object, &mirror.metadata);
+            handle.is_static && metadata.namespace == pod.namespace && metadata.name == pod.name
+        };
+        match self.handles.get(&static_uid).filter(is_mirrored) {
+            Some(handle) => {
                 self.context.mirror_pods.lock().insert(static_uid, mirror);
                 handle.notify.notify_one();
             }
-            (Some(mirror), None) => drop(tokio::spawn(delete_mirror_pod(self.context.clone(), mirror))),
-            (None, handle) => {
-                self.context.mirror_pods.lock().remove(&static_uid);
-                if let Some(handle) = handle {
-                    handle.notify.notify_one();
-                }
-            }
+            None => drop(tokio::spawn(delete_mirror_pod(self.context.clone(), mirror))),
+        }
+    }
+
+    /// Forgets a mirror pod, so that the static pod's worker creates a new one.
+    fn remove_mirror_pod(&self, static_uid: &str, mirror: &Object) {
+        let mut mirror_pods = self.context.mirror_pods.lock();
+        if mirror_pods.get(static_uid).is_some_and(|known| known.metadata.uid == mirror.metadata.uid) {
+            mirror_pods.remove(static_uid);
+        }
+        if let Some(handle) = self.handles.get(static_uid) {
+            handle.notify.notify_one();
         }
     }
 
     fn handle_delta(&mut self, delta: Delta) {
-        let static_uid = |i: &kybern_client::store::Item| static_pods::mirrored_uid(&i.object);
-        if let Some(static_uid) = delta.new.as_ref().or(delta.old.as_ref()).and_then(static_uid) {
-            return self.handle_mirror_pod(static_uid, delta.new.map(|n| n.object));
+        let with_static_uid = |item: Item| (static_pods::mirrored_uid(&item.object), item.object);
+        let (old, new) = (delta.old.map(with_static_uid), delta.new.map(with_static_uid));
+        // A pod that gains or loses the mirror annotation counts as replaced, like a pod with a new UID.
+        let is_replaced = |(old_static_uid, old): &(Option<String>, Object)| {
+            new.as_ref()
+                .is_none_or(|(static_uid, new)| static_uid != old_static_uid || new.metadata.uid != old.metadata.uid)
+        };
+        match old.filter(is_replaced) {
+            Some((Some(static_uid), mirror)) => self.remove_mirror_pod(&static_uid, &mirror),
+            Some((None, pod)) => {
+                if let Some(handle) = self.handles.get(pod.metadata.uid.as_str()) {
+                    handle.pod.send_replace(None);
+                }
+            }
+            None => {}
         }
-        let uid = |i: &kybern_client::store::Item| i.object.metadata.uid.to_string();
-        if let Some(old) = &delta.old
-            && delta.new.as_ref().map(uid) != Some(uid(old))
-            && let Some(handle) = self.handles.get(&uid(old))
-        {
-            handle.pod.send_replace(None);
-        }
-        if let Some(new) = delta.new {
-            let is_static = false;
-            self.update_pod(new.object, is_static);
+        match new {
+            Some((Some(static_uid), mirror)) => self.add_mirror_pod(static_uid, mirror),
+            Some((None, pod)) => {
+                let is_static = false;
+                self.update_pod(pod, is_static);
+            }
+            None => {}
         }
     }
 

@@ -235,6 +235,27 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_that_becomes_a_mirror_pod_is_stopped() {
+    let node = start_node();
+    let uid = node.create_pod().await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    let patch = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": uid}}});
+    node.writer.patch(node.path("p", ""), MERGE_PATCH, &patch).await.unwrap();
+    wait_until("the pod is removed", || !node.has_sandbox(&uid) && node.status().is_null()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_pod_that_names_an_ordinary_pod_is_deleted() {
+    let (node, mut mirror) = (start_node(), pod());
+    let uid = node.create_pod().await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    mirror["metadata"] = json!({"name": "m", "namespace": "ns", "annotations": {"kubernetes.io/config.mirror": uid}});
+    node.create(&mirror).await;
+    wait_until("the mirror pod is deleted", || node.api.tree(&node.pods, "ns", "m").is_none()).await;
+    assert!(!node.running_containers(&uid).is_empty() && node.context.mirror_pods.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sandbox_is_replaced_when_the_node_gets_another_pod_cidr() {
     use kybern_node_network::cni::ipam;
     let (node, mut test_pod) = (start_node(), pod());
