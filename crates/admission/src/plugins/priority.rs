@@ -96,8 +96,9 @@ fn preserve_priority(pod: &mut Value, old: &Value) {
 impl Priority {
     fn assign_priority(&self, req: &Request<'_>, pod: &mut Value, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let name = text(pod, "/spec/priorityClassName").to_owned();
-        // A mirror pod keeps the priority in its spec, because the node is already running the pod.
-        if is_mirror_pod(pod) && name.is_empty() && tree::at(pod, "spec.priority").is_some() {
+        // A node's mirror pod keeps the priority in its spec, because the node is already running the pod.
+        let is_from_node = req.user.node_name().is_some();
+        if is_from_node && is_mirror_pod(pod) && name.is_empty() && tree::at(pod, "spec.priority").is_some() {
             return Ok(());
         }
         let class = if name.is_empty() { Some(self.default_class(ctx)) } else { self.find_class(&name, ctx) };

@@ -86,6 +86,9 @@ impl Plugin for ServiceAccount {
         if !name.is_empty() {
             return Err(req.forbidden("a mirror pod may not reference service accounts"));
         }
+        if secrets::references_any_secret(pod) {
+            return Err(req.forbidden("a mirror pod may not reference secrets"));
+        }
         let projects_token = |volume: &Value| {
             list(volume, "/projected/sources").iter().any(|source| source.get("serviceAccountToken").is_some())
         };

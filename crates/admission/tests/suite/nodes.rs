@@ -153,6 +153,30 @@ fn mirror_pod(change: impl FnOnce(&mut Value)) -> Value {
 }
 
 #[test]
+fn only_a_node_chooses_the_priority_of_a_mirror_pod() {
+    let pod = || mirror_pod(|pod| pod["spec"]["priority"] = 2_147_483_647.into());
+    assert_eq!(send(TestRequest::default(), pod()), Ok(()));
+    let error = TestRequest::default().send(&lister(), pod()).expect_err("forbidden");
+    assert!(error.message.contains("must not be provided in pod spec"), "{}", error.message);
+}
+
+#[test]
+fn a_users_mirror_pod_may_not_reference_secrets() {
+    let send_as_user = |pod: Value| TestRequest::default().send(&lister(), pod).map(drop).map_err(|e| e.message);
+    assert_eq!(send_as_user(mirror_pod(|_| {})), Ok(()));
+    for (field, item) in [
+        ("imagePullSecrets", json!({ "name": "s" })),
+        ("volumes", json!({ "name": "v", "secret": { "secretName": "s" } })),
+        ("volumes", json!({ "name": "v", "projected": { "sources": [{ "secret": { "name": "s" } }] } })),
+        ("volumes", json!({ "name": "v", "csi": { "nodePublishSecretRef": { "name": "s" } } })),
+        ("initContainers", json!({ "name": "i", "envFrom": [{ "secretRef": { "name": "s" } }] })),
+    ] {
+        let message = send_as_user(mirror_pod(|pod| pod["spec"][field] = json!([item]))).expect_err(field);
+        assert!(message.ends_with("a mirror pod may not reference secrets"), "{message}");
+    }
+}
+
+#[test]
 fn node_may_only_create_mirror_pods_without_references() {
     type Change = fn(&mut Value);
     let cases: &[(&str, Change, bool)] = &[

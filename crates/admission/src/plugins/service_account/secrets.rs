@@ -1,4 +1,5 @@
-//! Restricts which Secrets a pod may use if its service account has the `enforce-mountable-secrets` annotation.
+//! Restricts which Secrets a pod may use: none for a mirror pod, and only those that its service account lists if the
+//! account has the `enforce-mountable-secrets` annotation.
 
 use super::AccountView;
 use crate::json_fields::{list, text};
@@ -60,6 +61,21 @@ pub(super) fn check_secret_references(
         }
     }
     Ok(())
+}
+
+/// Returns true if a new pod refers to a Secret.
+pub(super) fn references_any_secret(pod: &Value) -> bool {
+    let is_set = |value: &Value| !value.is_null();
+    let uses_secret = |volume: &Value| {
+        let mut sources = volume.as_object().into_iter().flat_map(|fields| fields.values());
+        sources
+            .any(|source| ["secretName", "secretRef", "nodePublishSecretRef"].iter().any(|key| is_set(&source[*key])))
+            || list(volume, "/projected/sources").iter().any(|source| is_set(&source["secret"]))
+    };
+    let mut containers = list(pod, "/spec/initContainers").iter().chain(list(pod, "/spec/containers"));
+    !list(pod, "/spec/imagePullSecrets").is_empty()
+        || list(pod, "/spec/volumes").iter().any(uses_secret)
+        || containers.any(|container| find_unlisted_secret(container, |name| !name.is_empty()).is_some())
 }
 
 /// Finds the first unlisted Secret in a container's environment. Returns a description of the reference, and the name
