@@ -418,6 +418,12 @@ async fn pods_services_and_nodes_are_proxied() {
         let (code, text) = request(&api_server, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 201 && text.contains("OPTIONS / HTTP/1.1"), "{path}: {code} {text}");
     }
+    for (header, policy) in [("accept", Some("sandbox")), ("x-forwarded-for", None)] {
+        let page = http::Request::get("/api/v1/namespaces/default/pods/web:81/proxy/").header(header, "127.0.0.1");
+        let response = api_server.test_server.http(page.body(Bytes::new()).expect("a request")).await;
+        let actual = response.headers.get("content-security-policy").and_then(|value| value.to_str().ok());
+        assert_eq!((response.code, actual), (201, policy), "{header}");
+    }
     let trace = request(&api_server, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
     assert_eq!(trace.await.err().map(|(code, _)| code), Some(405));
     let (code, text) = get("/api/v1/namespaces/default/services/web:81/proxy/").await;

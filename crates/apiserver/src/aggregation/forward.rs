@@ -6,6 +6,7 @@ use super::services::RemoteApi;
 use crate::forwarding::{confine_to_path, remove_hop_by_hop, switch_protocols};
 use crate::listeners::peer::PeerAddress;
 use crate::request::authorized::AuthorizedRequest;
+use crate::request::cross_site::PageSandbox;
 use crate::response::body::Body;
 use crate::response::respond::text_response;
 use crate::state::ServerState;
@@ -55,6 +56,7 @@ async fn proxy_request(
 ) -> Result<Response<Body>, String> {
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let client_upgrade = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
+    let sandbox = PageSandbox::for_request(request.headers());
     rewrite_request(&mut request, auth, audit_id, upgrade)?;
     let mut response = target.send(&server.connections.aggregator.connector, request).await?;
     if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
@@ -63,6 +65,7 @@ async fn proxy_request(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
         confine_to_path(response.headers_mut());
+        sandbox.apply(response.headers_mut());
         return Ok(response.map(Body::from_body));
     }
     let Some(client_upgrade) = client_upgrade else { return Err("unexpected protocol switch".into()) };

@@ -4,8 +4,9 @@
 //! the request. So the certificate is ignored for cross-site requests. Tokens are accepted, because a page must know a
 //! token to send it.
 
+use crate::request::info::RequestInfo;
 use http::request::Parts;
-use http::{HeaderName, Method, Version, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 static FETCH_SITE_HEADER: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// The prefix of every browser's user agent.
@@ -15,21 +16,44 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real
 
 /// Returns the client's certificate chain, or an empty chain for a cross-site request.
 pub(crate) fn trusted_chain<'a>(request: &Parts, chain: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
-    if chain.is_empty() || !is_cross_site(request) || is_from_proxy(request) {
+    if chain.is_empty() || !is_cross_site(request) || is_from_proxy(&request.headers) {
         return chain;
     }
     tracing::info!(path = request.uri.path(), "client certificate ignored: a page of another site sent the request");
     &[]
 }
 
+/// Keeps a page from a pod, a node or an extension API server from acting with the browser's certificate.
+pub(crate) struct PageSandbox {
+    is_needed: bool,
+}
+
+impl PageSandbox {
+    /// Creates the sandbox for the response to a request. Behind a proxy, such as `kubectl proxy`, the browser holds no
+    /// certificate and the page does not have this server's origin, so dashboards may run their scripts.
+    pub(crate) fn for_request(headers: &HeaderMap) -> Self {
+        Self { is_needed: !is_from_proxy(headers) }
+    }
+
+    /// Gives the page an origin of its own, and blocks its scripts and forms. The page's own policies stay in effect.
+    pub(crate) fn apply(self, response_headers: &mut HeaderMap) {
+        if self.is_needed {
+            response_headers.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        }
+    }
+}
+
 /// Returns true if a browser sent this request on behalf of a page from another site. Following a link to this server
-/// does not count, because the browser only displays the response.
+/// does not count, because the browser only displays the response. A link to a `proxy` subresource does count, because
+/// the request reaches a workload.
 fn is_cross_site(request: &Parts) -> bool {
     let header = |name: &str| request.headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = request.headers.get(&FETCH_SITE_HEADER).and_then(|value| value.to_str().ok()) {
         let is_link = request.method == Method::GET
             && header("sec-fetch-mode") == Some("navigate")
-            && header("sec-fetch-dest") == Some("document");
+            && header("sec-fetch-dest") == Some("document")
+            && RequestInfo::parse(&request.method, request.uri.path(), None)
+                .is_ok_and(|info| info.attributes.subresource != "proxy");
         return !matches!(site, "same-origin" | "none") && !is_link;
     }
     // Browsers use HTTP/2 with this server, except for WebSockets. So a plain HTTP/1 request does not come from a
@@ -46,8 +70,8 @@ fn is_cross_site(request: &Parts) -> bool {
 
 /// Returns true if the request comes from a proxy, such as `kubectl proxy` or a web application's backend. A proxy
 /// presents its own certificate, and decides which pages may use it.
-fn is_from_proxy(request: &Parts) -> bool {
-    PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
+fn is_from_proxy(headers: &HeaderMap) -> bool {
+    PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 fn has_host(origin: &str, host: Option<&str>) -> bool {
@@ -98,6 +122,21 @@ mod tests {
         ];
         for (method, headers, is_trusted) in cases {
             assert_eq!(is_certificate_trusted(&request(method, headers)), is_trusted, "{method} {headers}");
+        }
+    }
+
+    #[test]
+    fn certificates_are_ignored_for_cross_site_links_to_proxied_pages() {
+        let mut link = request("GET", "sec-fetch-site: cross-site; sec-fetch-mode: navigate; sec-fetch-dest: document");
+        for (path, is_trusted) in [
+            ("/api/v1/namespaces/a/services/web/proxy/", false),
+            ("/api/v1/namespaces/a/pods/web:80/proxy", false),
+            ("/api/v1/nodes/n1/proxy/logs/", false),
+            ("/api/v1/namespaces/a/services/proxy", true),
+            ("/console", true),
+        ] {
+            link.uri = path.parse().expect("a path");
+            assert_eq!(is_certificate_trusted(&link), is_trusted, "{path}");
         }
     }
 

@@ -11,6 +11,7 @@ use crate::pod_network::unreachable_error;
 use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::read_body;
+use crate::request::cross_site::PageSandbox;
 use crate::response::body::Body;
 use crate::state::ServerState;
 use http::header::{self, HeaderName, HeaderValue};
@@ -37,12 +38,15 @@ pub(crate) async fn run(
     }
     let path = request.uri().path();
     let proxy_path = path.strip_suffix(&auth.subpath).unwrap_or(path).to_owned();
-    match target::find_target(server, resource, auth).await? {
-        ProxyTarget::Kubelet(node) => proxy_to_kubelet(server, &node, auth, request).await,
+    let sandbox = PageSandbox::for_request(request.headers());
+    let mut response = match target::find_target(server, resource, auth).await? {
+        ProxyTarget::Kubelet(node) => proxy_to_kubelet(server, &node, auth, request).await?,
         ProxyTarget::Address(address) => {
-            ProxyRequest { server, proxy_path, subpath: &auth.subpath, address }.run(request).await
+            ProxyRequest { server, proxy_path, subpath: &auth.subpath, address }.run(request).await?
         }
-    }
+    };
+    sandbox.apply(response.headers_mut());
+    Ok(response)
 }
 
 /// Returns the URI with a trailing slash added to its path. Relative links only resolve correctly with that slash.
