@@ -17,7 +17,7 @@ use kybern_wire::node as pb;
 use kybern_wire::node::open::StreamTarget;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use service::{find_endpoint, unavailable};
+use service::{EndpointScope, find_endpoint, unavailable};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
@@ -79,16 +79,17 @@ impl PodNetwork {
         let not_found = || unavailable(format!("service {name:?} not found"));
         let service = self.kinds.get("", "services", namespace, name).ok_or_else(not_found)?;
         let tls = false;
-        self.connect(&self.pick_endpoint(&service, &port.to_string(), tls)?).await
+        let address = find_endpoint(&self.kinds, &self.nodes, &service, &port.to_string(), tls, EndpointScope::Any)?;
+        self.connect(&address).await
     }
 
-    /// Returns the address of one of a Service's ready endpoints, chosen at random. `port` is the number or name of one
-    /// of the Service's ports.
+    /// Returns the address of one of a Service's ready pods, chosen at random. `port` is the number or name of one of
+    /// the Service's ports.
     ///
     /// # Errors
-    /// 503 if the Service has no ready endpoint.
+    /// 503 if no ready endpoint is a pod in the Service's namespace.
     pub(crate) fn pick_endpoint(&self, service: &Object, port: &str, tls: bool) -> Result<Address, Status> {
-        find_endpoint(&self.kinds, &self.nodes, service, port, tls)
+        find_endpoint(&self.kinds, &self.nodes, service, port, tls, EndpointScope::OwnPods)
     }
 }
 

@@ -389,8 +389,12 @@ async fn pods_services_and_nodes_are_proxied() {
     let slice = json!({ "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": { "name": "web-1", "labels": { "kubernetes.io/service-name": "web" } },
         "ports": [{ "name": "http", "port": 8080 }],
-        "endpoints": [{ "addresses": ["10.42.0.9"], "nodeName": "n1" }] });
-    create(Resource::new("discovery.k8s.io", "v1", "endpointslices"), slice).await;
+        "endpoints": [
+            { "addresses": ["10.42.0.8"], "nodeName": "n1" },
+            { "addresses": ["10.42.0.9"], "nodeName": "n1", "targetRef": { "kind": "Pod", "name": "web" } },
+        ] });
+    let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
+    create(slices.clone(), slice).await;
     let get = async |path: &'static str| {
         let mut headers = http::HeaderMap::new();
         for (name, value) in [("x-custom", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
@@ -408,11 +412,16 @@ async fn pods_services_and_nodes_are_proxied() {
     for header_text in ["te: trailers", "proxy-authorization"] {
         assert!(!lowercase_text.contains(header_text), "{header_text} was forwarded: {text}");
     }
+    let (code, text) = get("/api/v1/namespaces/default/services/web:80/proxy/").await;
+    assert!(code == 503 && text.contains("no endpoints available"), "no address is a pod's: {code} {text}");
+    let patch = json!([{ "op": "replace", "path": "/endpoints/1/addresses/0", "value": "10.42.0.7" }]).to_string();
+    let slice_target = Target { resource: slices, ..pod_target("web-1") };
+    api.write(&slice_target, Write::Patch("application/json-patch+json", patch.into())).await.expect("patched");
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
     {
         let (code, text) = get(path).await;
-        assert!(code == 201 && text.contains(">10.42.0.9:8080</a>"), "{path}: {code} {text}");
+        assert!(code == 201 && text.contains(">10.42.0.7:8080</a>"), "{path}: {code} {text}");
     }
     for path in ["/api/v1/namespaces/default/pods/web:81/proxy", "/api/v1/namespaces/default/services/web:80/proxy/"] {
         let (code, text) = request(&api_server, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");

@@ -6,10 +6,15 @@ use crate::error::no_such_path;
 use crate::nodes::Nodes;
 use crate::registry::kinds::Kinds;
 use kybern_api::endpoints::{Endpoint, EndpointSlice, Port, SERVICE_NAME_LABEL};
+use kybern_api::environment::Lister;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
+use kybern_api::tree;
+use kybern_json::Value;
+use rand::seq::SliceRandom;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::collections::HashMap;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -22,6 +27,16 @@ struct ServiceSpec {
     ports: Vec<Port>,
 }
 
+/// The endpoints that a connection may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EndpointScope {
+    /// Every address in the Service's EndpointSlices.
+    Any,
+    /// Only the addresses of pods in the Service's namespace. The connection comes from a node, so no network policy
+    /// would keep it from another namespace's pods.
+    OwnPods,
+}
+
 /// Returns a randomly chosen ready endpoint. `port` is the number or name of one of the Service's ports.
 ///
 /// # Errors
@@ -32,15 +47,22 @@ pub(super) fn find_endpoint(
     service: &Object,
     port: &str,
     tls: bool,
+    scope: EndpointScope,
 ) -> Result<Address, Status> {
     let name = &service.metadata.name;
-    let slices = endpoint_slices(kinds, service)?;
+    let slice_objects = endpoint_slices(kinds, service)?;
+    let slices: Vec<EndpointSlice> = slice_objects.iter().map(deserialize_object).collect::<Result<_, _>>()?;
     let slice_port_name = port_name(&deserialize_object::<Service>(service)?, name, port)?;
     let mut ready_endpoints = ready_endpoints_for_port(&slices, &slice_port_name);
-    if ready_endpoints.is_empty() {
-        return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
-    }
-    let (endpoint, port) = ready_endpoints.swap_remove(rand::random_range(0..ready_endpoints.len()));
+    ready_endpoints.shuffle(&mut rand::rng());
+    let pod_names = (scope == EndpointScope::OwnPods).then(|| pod_names_by_address(&slice_objects));
+    let is_in_scope = |(endpoint, _): &(&Endpoint, u16)| {
+        let (Some(pod_names), Some(address)) = (&pod_names, endpoint.addresses.first()) else { return true };
+        let pod = pod_names.get(address).and_then(|pod| kinds.get("", "pods", &service.metadata.namespace, pod));
+        pod.is_some_and(|pod| has_address(&pod, address))
+    };
+    let no_endpoints = || unavailable(format!("no endpoints available for service \"{name}\""));
+    let (endpoint, port) = ready_endpoints.into_iter().find(is_in_scope).ok_or_else(no_endpoints)?;
     // An endpoint without a node name can be reached through any node.
     let any_node = || nodes.connected_names().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
@@ -58,13 +80,30 @@ fn deserialize_object<T: DeserializeOwned>(object: &Object) -> Result<T, Status>
     object.deserialize().map_err(|e| Status::internal(e.to_string()))
 }
 
-fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status> {
+fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<Object>, Status> {
     let kind = kinds.by_plural("discovery.k8s.io", "endpointslices").ok_or_else(no_such_path)?;
     let labels = format!("{SERVICE_NAME_LABEL}={}", service.metadata.name);
     let selector = Selector::parse(&kind.def, &labels, "")?;
     let snapshot = kind.cache.snapshot(0);
     let prefix = kind.cache.keys().namespace_prefix(Some(&service.metadata.namespace));
-    snapshot.matching_objects(&prefix, &selector).map(deserialize_object).collect()
+    Ok(snapshot.matching_objects(&prefix, &selector).cloned().collect())
+}
+
+/// Returns the names of the pods that the ready endpoints refer to, by the endpoints' addresses.
+fn pod_names_by_address(slices: &[Object]) -> HashMap<String, String> {
+    let address_and_pod = |endpoint: &Value| {
+        let address = tree::list(endpoint, "addresses").first()?.as_str()?;
+        let is_ready_pod = endpoint["conditions"]["ready"] != false && tree::text(endpoint, "targetRef.kind") == "Pod";
+        is_ready_pod.then(|| (address.to_owned(), tree::text(endpoint, "targetRef.name").to_owned()))
+    };
+    let slices: Vec<Value> = slices.iter().filter_map(|slice| slice.tree().ok()).collect();
+    slices.iter().flat_map(|slice| tree::list(slice, "endpoints")).filter_map(address_and_pod).collect()
+}
+
+fn has_address(pod: &Object, address: &str) -> bool {
+    let pod = pod.tree().unwrap_or_default();
+    tree::text(&pod, "status.podIP") == address
+        || tree::list(&pod, "status.podIPs").iter().any(|entry| tree::text(entry, "ip") == address)
 }
 
 /// Returns the name of the requested port, because EndpointSlices identify ports by name.
