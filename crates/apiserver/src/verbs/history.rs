@@ -49,6 +49,7 @@ pub(crate) async fn run(
         resource.check_readable(&cache.snapshot(current_revision), &prefix, Some(auth.name()))?;
     }
     let mut states = past_states(server, resource, &auth)?;
+    remove_states_of_earlier_namespace(&mut states, namespace_creation(server, &auth.attributes.namespace));
     if states.is_empty() {
         let def = resource.def();
         return Err(Status::not_found(&def.group, &def.plural, auth.name()));
@@ -84,6 +85,22 @@ pub(crate) async fn run(
     let items = items.collect::<Result<Vec<Value>, Status>>()?;
     let history = json!({"kind": "ObjectHistory", "apiVersion": "kybern.io/v1", "metadata": metadata, "items": items});
     Ok(VerbOutput::Tree(history, 200))
+}
+
+/// Returns the revision at which a namespace was created, or 0 if it does not exist.
+fn namespace_creation(server: &ServerState, namespace: &str) -> u64 {
+    let namespaces = server.storage.kinds.by_plural("", "namespaces").filter(|_| !namespace.is_empty());
+    let entry =
+        namespaces.and_then(|kind| server.storage.store.view().get(&kind.cache.keys().object_key("", namespace)));
+    entry.map_or(0, |entry| entry.create_revision)
+}
+
+/// Removes the states that ended before the namespace was created. An earlier namespace with the same name may have
+/// belonged to other users. An object can be older than its namespace, for example after an import.
+fn remove_states_of_earlier_namespace(states: &mut Vec<PastState>, namespace_creation: u64) {
+    let Some(index) = states.iter().position(|(_, object)| object.revision < namespace_creation) else { return };
+    let existed_at_creation = states[index].0 != Some(EventType::Deleted);
+    states.truncate(index + usize::from(existed_at_creation));
 }
 
 /// Returns the object's known states, newest first. The state for a deletion carries the revision of that deletion.

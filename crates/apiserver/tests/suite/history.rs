@@ -3,7 +3,7 @@
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
 use kybern_json::{Value, json};
 use kybern_testkit::rbac::UnionAuthorizer;
-use kybern_testkit::{Builder, TestServer};
+use kybern_testkit::{Builder, TestServer, objects};
 use std::sync::Arc;
 
 async fn history(server: &TestServer, name: &str) -> Value {
@@ -59,6 +59,32 @@ async fn the_state_before_the_first_known_change_has_no_type() {
     assert_eq!(states(&history(&server, "a").await), ["- x"]);
     set_value(&server, "a", "2").await;
     assert_eq!(states(&history(&server, "a").await), ["MODIFIED 2", "- x"]);
+}
+
+#[tokio::test]
+async fn the_history_ends_at_the_creation_of_the_namespace() {
+    let server = TestServer::start().await;
+    let (namespace, config_maps) = ("/api/v1/namespaces/shop", "/api/v1/namespaces/shop/configmaps");
+    let call = async |method: &str, path: &str, body: Value| {
+        let response = server.call(method, path, &body).await;
+        assert!(response.code < 300, "{method} {path}: {}", response.text());
+        response.json()
+    };
+    call("POST", "/api/v1/namespaces", objects::namespace("shop")).await;
+    for name in ["a", "left-over"] {
+        call("POST", config_maps, objects::config_map(name, "old")).await;
+    }
+    call("DELETE", &format!("{config_maps}/a"), no_body()).await;
+    let mut terminating = call("DELETE", namespace, no_body()).await;
+    terminating["spec"]["finalizers"] = json!([]);
+    call("PUT", &format!("{namespace}/finalize"), terminating).await;
+    call("POST", "/api/v1/namespaces", objects::namespace("shop")).await;
+    let history_path = |name: &str| format!("{config_maps}/{name}?history=true");
+    assert_eq!(code_and_reason(&server.call("GET", &history_path("a"), &no_body()).await), "404 NotFound");
+    call("POST", config_maps, objects::config_map("a", "new")).await;
+    assert_eq!(states(&call("GET", &history_path("a"), no_body()).await), ["ADDED new"]);
+    assert_eq!(states(&call("GET", &history_path("left-over"), no_body()).await), ["ADDED old"]);
+    assert_eq!(states(&call("GET", &format!("{namespace}?history=true"), no_body()).await), ["ADDED -"]);
 }
 
 #[tokio::test]
