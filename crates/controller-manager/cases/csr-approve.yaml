@@ -66,8 +66,18 @@ cases:
     want: [{event: "Warning AddressInUse: Node n2 has the address 10.0.0.1 too: delete this Node if its machine is gone"}]
   - name: no serving certificate for the address of a server on another machine
     key: serving
-    servers: {10.0.0.1: a}
-    want: [{event: "Warning AddressInUse: A server has the address 10.0.0.1, but not the name n1: approve this request only if the node runs on that server's machine"}]
-  - {name: a serving certificate for the address of a server on the same machine, key: serving, servers: {10.0.0.1: n1}, want: [{patch: certificatesigningrequests.certificates.k8s.io serving /approval}]}
+    servers: {10.0.0.1: n1 on m1}
+    want: [{event: "Warning AddressInUse: A server has the address 10.0.0.1 too: approve this request only if node n1 runs on that server's machine"}]
+  - name: a serving certificate for the address of a server on the same machine
+    key: serving
+    servers: {10.0.0.1: n1 on m1}
+    with: {Node n1: {status: {nodeInfo: {machineID: m1}}}}
+    want: [{patch: certificatesigningrequests.certificates.k8s.io serving /approval}]
+  - name: no serving certificate for another name in the node's status
+    key: serving
+    with:
+      Node n1: {status: {addresses: [{type: InternalDNS, address: db.shop}]}}
+      CertificateSigningRequest serving: {spec: {request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlJQkZUQ0J1d0lCQURBd01SVXdFd1lEVlFRS0RBeHplWE4wWlcwNmJtOWtaWE14RnpBVkJnTlZCQU1NRG5ONQpjM1JsYlRwdWIyUmxPbTR4TUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowREFRY0RRZ0FFbnhKcVhUSVBjRUhrCmtRa3hyRlJqcW9weHcrajhNYklKZ1p3djVoL0IxNHV1aC9FVFVsZWNySStWY1ZGbXNWVEpkRklHb054ajVQUEwKaXhLOTE3RHlEcUFwTUNjR0NTcUdTSWIzRFFFSkRqRWFNQmd3RmdZRFZSMFJCQTh3RFlJQ2JqR0NCMlJpTG5ObwpiM0F3Q2dZSUtvWkl6ajBFQXdJRFNRQXdSZ0loQU05MFB0dkNSNTlSTkpGYWIya05ZWDJZdGF2NlgxVFduVndSCkEwaTlZdm1jQWlFQXJBcElRK3cwZGZMOVZnVXhyMU05SlNXOUJxWDVsK1hEaGtaQzhqT05Md289Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=}}
+    want: []
   - {name: requests for user certificates need manual approval, key: person, want: []}
   - {name: a denied request is left alone, key: first, with: {CertificateSigningRequest first: {status: {conditions: [{type: Denied, status: "True"}]}}}, want: []}

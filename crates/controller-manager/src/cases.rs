@@ -66,7 +66,7 @@ struct Case {
     /// pod), `object` (one value per metric name), and `external` (a list per metric name).
     #[serde(default)]
     metrics: Value,
-    /// The node names of the cluster's servers, keyed by address.
+    /// The cluster's servers, each as `NAME on MACHINE-ID`, keyed by address.
     #[serde(default)]
     servers: BTreeMap<String, String>,
     want: Value,
@@ -126,8 +126,8 @@ impl CertificateSigner for FakeSigner {
     fn sign_jws(&self, id: &str, secret: &str, text: &str) -> Option<String> {
         Some(format!("{text} by {id}.{secret}"))
     }
-    fn is_server_on_other_machine(&self, host: &str, node: &str) -> bool {
-        self.servers.get(host).is_some_and(|server| server != node)
+    fn is_server_on_other_machine(&self, host: &str, node: &str, machine_id: &str) -> bool {
+        self.servers.get(host).is_some_and(|server| *server != format!("{node} on {machine_id}"))
     }
 }
 

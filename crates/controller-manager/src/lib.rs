@@ -96,9 +96,9 @@ pub trait CertificateSigner: Send + Sync {
     fn sign_jws(&self, _id: &str, _secret: &str, _text: &str) -> Option<String> {
         None
     }
-    /// Returns true if `host` is the name or address of a server and `node` does not run on that server's machine. A
-    /// node that shares a machine with a server has the server's name.
-    fn is_server_on_other_machine(&self, _host: &str, _node: &str) -> bool {
+    /// Returns true if clients may reach a server on another machine than the node's at `host`. A node that shares a
+    /// machine with a server has the server's name and machine ID.
+    fn is_server_on_other_machine(&self, _host: &str, _node: &str, _machine_id: &str) -> bool {
         false
     }
 }

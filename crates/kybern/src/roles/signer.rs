@@ -11,8 +11,12 @@ use kybern_authn::pki::signer::{Signer, lifetime};
 use kybern_authn::pki::{CertificateRequest, Usages};
 use kybern_controller_manager::{CertificateSigner, ServiceAccountTokenRequest};
 use kybern_raftstore::MemberInfo;
+use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// Metadata key for the hash of a member's machine ID.
+const MACHINE_KEY: &str = "machine";
 
 /// Implements the built-in Kubernetes signers, such as `kubernetes.io/kube-apiserver-client`.
 #[derive(Debug)]
@@ -62,21 +66,40 @@ impl CertificateSigner for ClusterSigner {
         Some(kybern_authn::detached_signature(id, secret, text))
     }
 
-    fn is_server_on_other_machine(&self, host: &str, node: &str) -> bool {
-        is_server_elsewhere(&self.members.borrow(), self.cert_manager.has_api_name(host), host, node)
+    fn is_server_on_other_machine(&self, host: &str, node: &str, machine_id: &str) -> bool {
+        let is_node = |member: &MemberInfo| shares_machine(member, node, machine_id);
+        is_server_elsewhere(&self.members.borrow(), self.cert_manager.has_api_name(host), host, is_node)
     }
 }
 
-/// Returns true if `host` is the name or address of a server, and `node` is not that server's machine. `is_api_name` is
-/// true if `host` is a name in this server's API certificate. An API name that belongs to no single member, such as the
-/// virtual IP, counts as belonging to every server.
-fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, node: &str) -> bool {
-    let is_node = |member: &MemberInfo| member_name(member) == node;
+/// Returns the member metadata that identifies this machine.
+pub(super) fn machine_metadata() -> (String, String) {
+    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    (MACHINE_KEY.to_owned(), hash_machine_id(machine_id.trim()))
+}
+
+fn hash_machine_id(machine_id: &str) -> String {
+    hex::encode(Sha256::digest(machine_id))
+}
+
+/// Returns true if a node runs on a member's machine. Whoever has a join token can choose a server's name, but does not
+/// know its machine ID. Servers of older releases publish no machine ID.
+fn shares_machine(member: &MemberInfo, node: &str, machine_id: &str) -> bool {
+    let is_same_machine = |hash: &String| !machine_id.is_empty() && *hash == hash_machine_id(machine_id);
+    member_name(member) == node && member.member.meta.get(MACHINE_KEY).is_none_or(is_same_machine)
+}
+
+/// Returns true if `host` is the name or address of a server for which `is_node` is false. `is_api_name` is true if
+/// `host` is a name in this server's API certificate. An API name that belongs to no single member, such as the virtual
+/// IP, belongs to no node either.
+fn is_server_elsewhere(
+    members: &[MemberInfo],
+    is_api_name: bool,
+    host: &str,
+    is_node: impl Fn(&MemberInfo) -> bool,
+) -> bool {
     let mut members_at_host = members.iter().filter(|member| has_host(member, host)).peekable();
-    if members_at_host.peek().is_some() {
-        return !members_at_host.any(is_node);
-    }
-    is_api_name && !members.iter().any(is_node)
+    if members_at_host.peek().is_none() { is_api_name } else { !members_at_host.any(is_node) }
 }
 
 fn has_host(member: &MemberInfo, host: &str) -> bool {
@@ -108,12 +131,24 @@ mod tests {
             ("10.0.1.1", "worker", true),
             ("A", "worker", true),
             (vip, "worker", true),
-            (vip, "b", false),
+            (vip, "b", true),
             (other, "worker", false),
             ("worker", "worker", false),
         ] {
-            let is_elsewhere = is_server_elsewhere(&members, host == vip, host, node);
+            let is_elsewhere = is_server_elsewhere(&members, host == vip, host, |m| shares_machine(m, node, ""));
             assert_eq!(is_elsewhere, expected, "{host} requested by {node}");
+        }
+    }
+
+    #[test]
+    fn a_node_needs_the_name_and_the_machine_id_of_the_server() {
+        for (server_machine, node, node_machine, expected) in
+            [("m1", "a", "m1", true), ("m1", "a", "m2", false), ("m1", "b", "m1", false), ("", "a", "", false)]
+        {
+            let meta = [("name".to_owned(), "a".to_owned()), (MACHINE_KEY.to_owned(), hash_machine_id(server_machine))];
+            let member = Member { peer: "10.0.0.1:2380".into(), meta: meta.into() };
+            let server = MemberInfo { id: 1, member, voter: true };
+            assert_eq!(shares_machine(&server, node, node_machine), expected, "{node} on {node_machine:?}");
         }
     }
 }

@@ -76,6 +76,7 @@ async fn start_store(
 ) -> Result<Arc<RaftStore>> {
     let mut raft_config = store_config(config, cert_manager, membership)?;
     raft_config.advertise.meta.extend(etcd::member_metadata(config));
+    raft_config.advertise.meta.extend([super::signer::machine_metadata()]);
     let result = RaftStore::start(raft_config, metrics).await;
     let store = result.map_err(|error| with_remedy(config, error))?;
     // The parent directory is already private, but protect the store itself as well: someone may change the parent's

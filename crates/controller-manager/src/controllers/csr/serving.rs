@@ -36,25 +36,25 @@ pub(super) fn find_owner(
 ) -> Result<Owner, Error> {
     let Some(node_object) = view.find::<Node>("", node)? else { return Ok(Owner::Other) };
     let joined_at = node_object.metadata.creation_timestamp.map(|time| time.0);
-    let node_addresses: Vec<String> =
-        node_object.status.and_then(|s| s.addresses).unwrap_or_default().into_iter().map(|a| a.address).collect();
+    let status = node_object.status.unwrap_or_default();
+    let machine_id = status.node_info.map(|info| info.machine_id).unwrap_or_default();
+    let node_addresses: Vec<String> = status.addresses.into_iter().flatten().map(|a| a.address).collect();
     // Clients treat an IPv4-mapped IPv6 address as the IPv4 address itself.
     let addresses: Vec<String> = request.addresses.iter().map(|ip| ip.to_canonical().to_string()).collect();
-    let is_own_name =
-        |name: &String| name == node || (node_addresses.contains(name) && view.get::<Node>("", name).is_none());
     let has_hosts = !request.dns_names.is_empty() || !addresses.is_empty();
+    // A node writes its own status, so the DNS names there prove nothing.
     let owns_all_hosts = has_hosts
-        && request.dns_names.iter().all(|name| is_own_name(name) && !is_service_name(name))
+        && request.dns_names.iter().all(|name| name == node && !is_service_name(name))
         && addresses.iter().all(|address| node_addresses.contains(address))
         && !request.addresses.iter().any(|ip| is_service_address(*ip, service_cidrs));
     if !owns_all_hosts {
         return Ok(Owner::Other);
     }
     for host in request.dns_names.iter().chain(&addresses) {
-        if signer.is_server_on_other_machine(host, node) {
+        if signer.is_server_on_other_machine(host, node, &machine_id) {
             return Ok(Owner::Ambiguous(format!(
-                "A server has the address {host}, but not the name {node}: \
-                 approve this request only if the node runs on that server's machine"
+                "A server has the address {host} too: \
+                 approve this request only if node {node} runs on that server's machine"
             )));
         }
         if let Some(other) = find_other_node(view, node, host, joined_at)? {
