@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::images::archive::{self, ImageArchive};
+use kybern_node_agent::images::content_store::ContentStore;
 use kybern_node_agent::images::registries::Registries;
 use kybern_node_agent::images::rewrite::Rewriter;
 use kybern_node_agent::runtime::Runtime;
@@ -249,6 +250,11 @@ fn mirror_receives_rewritten_names_and_its_own_credentials() {
             let pulled_image = cri.image(&image).await.expect("image").expect("the image exists");
             let repository = image.rsplit_once(':').map(|(repository, _tag)| repository);
             assert!(pulled_image.repo_digests.iter().any(|name| name.split('@').next() == repository));
+            // Other nodes get the image's content only under the repository that the pod named.
+            let (store, config_digest) = (ContentStore::new(containerd.channel()), &pulled_image.id);
+            for (repository, expected) in [(repository.expect("a tag"), true), ("127.0.0.1:9/other/tool", false)] {
+                assert_eq!(store.is_in_repository(config_digest, repository).await.expect("labels"), expected);
+            }
             let served_paths = std::mem::take(&mut *registry.served_paths.lock().expect("lock"));
             assert!(served_paths.iter().any(|path| path == expected_path), "{mirror}: {served_paths:?}");
         }

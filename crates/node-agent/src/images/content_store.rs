@@ -8,6 +8,8 @@ use tonic::{Code, Request, Streaming};
 
 /// The containerd namespace that holds the images and containers of CRI clients.
 const NAMESPACE: &str = "k8s.io";
+/// Followed by a registry's host without the port, this is the label that lists the repositories of a pulled blob.
+const SOURCE_LABEL_PREFIX: &str = "containerd.io/distribution.source.";
 
 /// A client for the image blobs that containerd stores for CRI.
 #[derive(Debug, Clone)]
@@ -30,9 +32,21 @@ impl ContentStore {
     /// # Errors
     /// When containerd does not respond.
     pub async fn size(&self, digest: &str) -> Result<Option<u64>> {
+        Ok(self.info(digest).await?.and_then(|info| u64::try_from(info.size).ok()))
+    }
+
+    /// Returns true if a blob is part of an image that was pulled from `repository`, such as `docker.io/library/web`.
+    ///
+    /// # Errors
+    /// When containerd does not respond.
+    pub async fn is_in_repository(&self, digest: &str, repository: &str) -> Result<bool> {
+        Ok(self.info(digest).await?.is_some_and(|info| has_source(&info, repository)))
+    }
+
+    async fn info(&self, digest: &str) -> Result<Option<pb::Info>> {
         let result = self.client().info(namespaced_request(pb::InfoRequest { digest: digest.into() })).await;
         match result {
-            Ok(response) => Ok(response.into_inner().info.and_then(|i| u64::try_from(i.size).ok())),
+            Ok(response) => Ok(response.into_inner().info),
             Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
             Err(status) => Err(Error::runtime("ContentInfo")(status)),
         }
@@ -50,9 +64,33 @@ impl ContentStore {
     }
 }
 
+fn has_source(blob: &pb::Info, repository: &str) -> bool {
+    let Some((registry, path)) = repository.split_once('/') else { return false };
+    let Ok(registry) = registry.parse::<http::uri::Authority>() else { return false };
+    let label = format!("{SOURCE_LABEL_PREFIX}{}", registry.host().trim_matches(['[', ']']));
+    blob.labels.get(&label).is_some_and(|paths| paths.split(',').any(|source| source == path))
+}
+
 /// Creates a request in the containerd namespace that CRI uses.
 pub(super) fn namespaced_request<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blob_belongs_only_to_the_repositories_in_its_labels() {
+        let labels = ["reg.x", "fd00::1"].map(|host| (format!("{SOURCE_LABEL_PREFIX}{host}"), "a/b,c".to_owned()));
+        let blob = pb::Info { labels: labels.into(), ..pb::Info::default() };
+        for repository in ["reg.x/a/b", "reg.x:5000/c", "[fd00::1]:5000/c"] {
+            assert!(has_source(&blob, repository), "{repository}");
+        }
+        for repository in ["reg.x/a", "reg.x/a/b,c", "reg.y/c", "reg.x", ""] {
+            assert!(!has_source(&blob, repository), "{repository}");
+        }
+    }
 }

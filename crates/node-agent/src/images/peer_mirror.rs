@@ -203,8 +203,9 @@ impl BlobFinder {
         let server = request_index.checked_rem(servers.len()).and_then(|i| servers.get(i));
         let channel = server.and_then(|s| (self.peers.connect)(s));
         let channel = channel.ok_or_else(|| tonic::Status::unavailable("no server is known"))?;
-        let BlobLookup { digest, offset, .. } = lookup;
-        let request = BlobRequest { node: node.into(), digest: digest.clone(), offset: *offset };
+        let BlobLookup { repository, digest, offset } = lookup;
+        // An agent that cannot check the repository finds no such digest, and the registry is used instead.
+        let request = BlobRequest { node: node.into(), digest: format!("{repository}@{digest}"), offset: *offset };
         let mut stream = NodeClient::new(channel).blob(request).await?.into_inner();
         let first_chunk = stream.message().await?.ok_or_else(|| tonic::Status::internal("the response is empty"))?;
         Ok((first_chunk.size, with_idle_timeout(first_chunk.bytes, stream)))

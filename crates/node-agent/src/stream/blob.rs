@@ -7,12 +7,21 @@ use kybern_wire::node::{Blob, Opened};
 /// The ID of the stream within the channel that carries the blob's data.
 const DATA_STREAM: u32 = 0;
 
-/// Sends a blob if the node has all of it.
+/// Sends a blob if the node has all of it. For `REPOSITORY@DIGEST`, the blob must come from that repository, because
+/// the registry has only authorised the pod for that one. Agents of older releases send only the digest.
 pub(super) async fn send_blob(handlers: &StreamHandlers, blob: Blob, pending_channel: PendingChannel) {
-    let Blob { digest, offset } = blob;
+    let Blob { digest: reference, offset } = blob;
+    let digest = reference.rsplit('@').next().unwrap_or_default();
     let not_found = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
     let Some(store) = &handlers.content_store else { return pending_channel.reject(&not_found()) };
-    let length = match store.size(&digest).await {
+    if let Some((repository, _)) = reference.rsplit_once('@') {
+        match store.is_in_repository(digest, repository).await {
+            Ok(true) => {}
+            Ok(false) => return pending_channel.reject(&not_found()),
+            Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
+        }
+    }
+    let length = match store.size(digest).await {
         Ok(Some(length)) => length,
         Ok(None) => return pending_channel.reject(&not_found()),
         Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
@@ -21,7 +30,7 @@ pub(super) async fn send_blob(handlers: &StreamHandlers, blob: Blob, pending_cha
         return pending_channel
             .reject(&Status::bad_request(format!("the offset {offset} is beyond the end of {digest}")));
     }
-    let mut chunks = match store.read(&digest, offset).await {
+    let mut chunks = match store.read(digest, offset).await {
         Ok(chunks) => chunks,
         Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
     };
