@@ -143,6 +143,12 @@ pub struct Config {
 /// resources. Definitions are often created in bulk.
 const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 
+/// Returns the field manager of a controller's writes. Tools such as Argo CD ignore the fields of [`NAME`]. As in
+/// Kubernetes, role aggregation has a manager of its own, by which it recognises the rules that it has written.
+fn field_manager(controller: &'static str) -> &'static str {
+    if controller == controllers::role_aggregation::NAME { controller } else { NAME }
+}
+
 /// Runs all controllers until `cancel` is cancelled.
 pub async fn run(config: Config, cancel: CancellationToken) {
     let steady = SteadyClock::new(Arc::clone(&config.clock));
@@ -164,6 +170,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         permissions: PermissionChanges::default(),
         metrics: config.controller_metrics,
         event_source: event_sources::event_source,
+        field_manager,
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(cancel.clone().run_until_cancelled_owned(lease));

@@ -217,6 +217,17 @@ async fn a_deployment_and_its_service_converge() {
 }
 
 #[tokio::test]
+async fn controllers_write_as_kube_controller_manager() {
+    let cluster = Cluster::start().await;
+    cluster.deploy().await;
+    let deployment = cluster.server.admin().get(&typed::resource::<Deployment>(), "default", "web").await.expect("get");
+    let deployment = deployment.tree().expect("JSON");
+    let entries = deployment["metadata"]["managedFields"].as_array().expect("managed fields");
+    let managers: std::collections::BTreeSet<_> = entries.iter().filter_map(|e| e["manager"].as_str()).collect();
+    assert_eq!(Vec::from_iter(managers), ["kube-controller-manager", "test"]);
+}
+
+#[tokio::test]
 async fn deleting_a_deployment_deletes_all_dependents() {
     let cluster = Cluster::start().await;
     cluster.deploy().await;

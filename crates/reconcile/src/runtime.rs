@@ -91,6 +91,8 @@ pub struct Runtime {
     pub metrics: ControllerMetrics,
     /// Maps the name of a controller to the component that its events name as their source.
     pub event_source: fn(&'static str) -> &'static str,
+    /// Maps the name of a controller to the field manager of its writes.
+    pub field_manager: fn(&'static str) -> &'static str,
 }
 
 impl Runtime {
@@ -109,7 +111,7 @@ impl Runtime {
         if cancel.run_until_cancelled(wait_for_sync).await.is_none() {
             return;
         }
-        let writer = Writer::new((self.transports)(def.name), def.name, self.term);
+        let writer = Writer::new((self.transports)(def.name), (self.field_manager)(def.name), self.term);
         let recorder = EventRecorder::start(
             writer.clone(),
             (self.event_source)(def.name),

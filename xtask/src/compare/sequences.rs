@@ -54,7 +54,7 @@ pub(super) fn without_controller_fields(object: &Value) -> Value {
             let is_controller = name
                 .split(' ')
                 .next()
-                .is_some_and(|manager| manager.ends_with("-controller") || manager.ends_with("-autoscaler"));
+                .is_some_and(|manager| manager.ends_with("-controller") || manager == "kube-controller-manager");
             if let Some(Value::Object(metadata)) = fields.get_mut("f:metadata") {
                 metadata.remove("f:annotations");
                 if metadata.is_empty() {

@@ -25,7 +25,7 @@ mod pod_gc;
 mod replicaset;
 mod resource_claim;
 mod resource_quota;
-mod role_aggregation;
+pub(crate) mod role_aggregation;
 mod service_account_tokens;
 mod service_cidr;
 mod statefulset;

@@ -14,7 +14,7 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use std::sync::Arc;
 
 /// The controller's name, which is also its field manager.
-const NAME: &str = "clusterrole-aggregation-controller";
+pub(crate) const NAME: &str = "clusterrole-aggregation-controller";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -88,9 +88,11 @@ mod tests {
     #[test]
     fn empty_aggregation_removes_only_aggregated_rules() {
         let default_labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
-        for (rules_manager, labels, keeps_rules) in
-            [("kubectl", json!({}), true), (NAME, json!({}), false), ("kybern", default_labels, false)]
-        {
+        for (rules_manager, labels, keeps_rules) in [
+            ("kubectl", json!({}), true),
+            (crate::field_manager(NAME), json!({}), false),
+            ("kybern", default_labels, false),
+        ] {
             let managed_fields = json!([
                 {"manager": "helm", "fieldsV1": {"f:aggregationRule": {}}},
                 {"manager": rules_manager, "fieldsV1": {"f:rules": {}}},

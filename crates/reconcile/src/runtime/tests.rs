@@ -27,6 +27,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
         permissions: PermissionChanges::default(),
         metrics: ControllerMetrics::default(),
         event_source: |name| name,
+        field_manager: |name| name,
     }
 }
 
