@@ -14,6 +14,8 @@ use tokio_rustls::TlsConnector;
 
 /// The maximum number of same-host redirects to follow.
 const MAX_REDIRECTS: usize = 10;
+/// The number of bytes of a response's body that a warning quotes.
+const MAX_QUOTED_BYTES: usize = 1024;
 const USER_AGENT: &str = "kube-probe/1.36";
 const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
@@ -38,18 +40,28 @@ impl fmt::Display for ProbeUrl {
 enum HttpOutcome {
     Success,
     Failure(u16),
+    /// A redirect to the same host.
     Redirect(ProbeUrl),
+    /// Any other response with a 3xx status code, with the start of its body.
+    UnfollowedRedirect(Vec<u8>),
 }
 
-/// Sends a GET request to the container. Status codes from 200 to 399 count as success, and so does a redirect to
-/// another host.
+/// Sends a GET request to the container. Status codes from 200 to 399 count as success. Returns a warning for a
+/// redirect that is not followed, such as one to another host.
 ///
 /// # Errors
 /// When the port is invalid, the request fails or times out, or the status code is not between 200 and 399.
-pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
+pub async fn get(
+    target: &HandlerTarget,
+    action: &HTTPGetAction,
+    timeout: Duration,
+) -> Result<Option<String>, HandlerError> {
     match send(target, action, timeout).await? {
         HttpOutcome::Failure(status) => Err(format!("HTTP probe failed with statuscode: {status}").into()),
-        HttpOutcome::Success | HttpOutcome::Redirect(_) => Ok(()),
+        HttpOutcome::UnfollowedRedirect(body) => {
+            Ok(Some(format!("Probe terminated redirects, Response body: {}", String::from_utf8_lossy(&body))))
+        }
+        HttpOutcome::Success | HttpOutcome::Redirect(_) => Ok(None),
     }
 }
 
@@ -80,7 +92,7 @@ fn request_error(url: &ProbeUrl, reason: &str) -> String {
 async fn follow_redirects(mut url: ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutcome, String> {
     for _ in 0..=MAX_REDIRECTS {
         match send_request(&url, action).await.map_err(|reason| request_error(&url, &reason))? {
-            HttpOutcome::Redirect(next) if next.host == url.host => url = next,
+            HttpOutcome::Redirect(next) => url = next,
             outcome => return Ok(outcome),
         }
     }
@@ -132,9 +144,20 @@ async fn send_over(
     let _driver = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
     let response = sender.send_request(request).await;
     let response = response.map_err(|e| if e.is_incomplete_message() { "EOF".into() } else { e.to_string() })?;
-    let outcome = classify_response(response.status().as_u16(), response.headers().get(http::header::LOCATION), url);
-    // Reading part of the body avoids a connection reset that the server could report as an error.
-    let _ = response.into_body().frame().await;
+    let mut outcome =
+        classify_response(response.status().as_u16(), response.headers().get(http::header::LOCATION), url);
+    let mut body = response.into_body();
+    if let HttpOutcome::UnfollowedRedirect(quoted) = &mut outcome {
+        while quoted.len() < MAX_QUOTED_BYTES
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            quoted.extend(frame.into_data().unwrap_or_default());
+        }
+        quoted.truncate(MAX_QUOTED_BYTES);
+    } else {
+        // Reading part of the body avoids a connection reset that the server could report as an error.
+        let _ = body.frame().await;
+    }
     Ok(outcome)
 }
 
@@ -145,8 +168,9 @@ fn classify_response(status: u16, location: Option<&http::HeaderValue>, url: &Pr
     let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
     let location = location.filter(|_| is_redirect).and_then(|l| l.to_str().ok());
     match location.and_then(|l| resolve_location(l, url)) {
-        Some(next) => HttpOutcome::Redirect(next),
-        None => HttpOutcome::Success,
+        Some(next) if next.host == url.host => HttpOutcome::Redirect(next),
+        _ if status >= 300 => HttpOutcome::UnfollowedRedirect(Vec::new()),
+        _ => HttpOutcome::Success,
     }
 }
 
@@ -179,16 +203,13 @@ mod tests {
         let header = |l: &'static str| Some(http::HeaderValue::from_static(l));
         for (status, location, expected) in [
             (200, None, HttpOutcome::Success),
-            (399, None, HttpOutcome::Success),
+            (399, None, HttpOutcome::UnfollowedRedirect(Vec::new())),
             (400, None, HttpOutcome::Failure(400)),
             (503, header("/x"), HttpOutcome::Failure(503)),
-            (302, None, HttpOutcome::Success),
+            (302, None, HttpOutcome::UnfollowedRedirect(Vec::new())),
+            (301, header("https://other/"), HttpOutcome::UnfollowedRedirect(Vec::new())),
             (302, header("/next?a=b"), HttpOutcome::Redirect(ProbeUrl { path: "/next?a=b".into(), ..probe_url() })),
-            (
-                301,
-                header("https://other/"),
-                HttpOutcome::Redirect(ProbeUrl { tls: true, host: "other".into(), port: 443, path: "/".into() }),
-            ),
+            (301, header("https://10.0.0.1/"), HttpOutcome::Redirect(ProbeUrl { tls: true, port: 443, ..probe_url() })),
         ] {
             assert_eq!(classify_response(status, location.as_ref(), &probe_url()), expected, "{status} {location:?}");
         }

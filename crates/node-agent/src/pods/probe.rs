@@ -28,7 +28,7 @@ pub struct ProbeWorker {
     pub flags: Arc<Mutex<ContainerFlags>>,
     /// Notified when a flag changes.
     pub notify: Arc<Notify>,
-    /// Records the `Unhealthy` events.
+    /// Records the `Unhealthy` and `ProbeWarning` events.
     pub events: EventRecorder,
     /// Counts the results of probes.
     pub metrics: Arc<ProbeMetrics>,
@@ -142,13 +142,17 @@ impl ProbeWorker {
     }
 
     /// Runs a probe once.
-    async fn run_probe(&self, probe: &Probe) -> Result<(), HandlerError> {
+    async fn run_probe(&self, probe_type: &str, probe: &Probe) -> Result<(), HandlerError> {
         let timeout = positive_seconds_or(probe.timeout_seconds, 1);
         if let Some(action) = &probe.exec {
             let action = expand_command(action, &self.target.container);
             handlers::exec(&*self.runtime, &self.target, &action, timeout).await
         } else if let Some(action) = &probe.http_get {
-            http_action::get(&self.target, action, timeout).await
+            if let Some(warning) = http_action::get(&self.target, action, timeout).await? {
+                let message = format!("{probe_type} probe warning: {warning}");
+                self.events.warn(&self.involved_object, "ProbeWarning", message);
+            }
+            Ok(())
         } else if let Some(action) = &probe.tcp_socket {
             handlers::tcp(&self.target, action, timeout).await
         } else if let Some(action) = &probe.grpc {
@@ -172,7 +176,7 @@ impl ProbeWorker {
             if probe_type != "Readiness" && self.is_stopping() {
                 return;
             }
-            let result = self.run_probe(probe).await;
+            let result = self.run_probe(probe_type, probe).await;
             let result_label = match &result {
                 Ok(()) => "successful",
                 Err(HandlerError::Failed(_)) => "failed",
@@ -284,6 +288,32 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(!flags.lock().ready.contains("c1"));
         task.abort();
+    }
+
+    #[tokio::test]
+    async fn a_redirect_to_another_host_succeeds_with_a_warning() {
+        use kybern_api::environment::{SystemClock, SystemIdGenerator};
+        use kybern_client::{memory::MemoryApi, transport::Resource, write::Writer};
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let probe = json!({"httpGet": {"port": listener.local_addr().unwrap().port()}, "timeoutSeconds": 60});
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 2048]).await.unwrap() > 0);
+            let response = "HTTP/1.1 302 Found\r\nLocation: http://127.0.0.2/\r\nContent-Length: 5\r\n\r\nmoved";
+            stream.write_all(response.as_bytes()).await.unwrap();
+        });
+        let (api, (mut worker, _, _)) = (MemoryApi::default(), probe_worker(&Arc::default(), json!({"name": "a"})));
+        let writer = Writer::new(Arc::new(api.clone()), "test", 0);
+        worker.events =
+            EventRecorder::start(writer, "n1", Arc::new(SystemClock::default()), Arc::new(SystemIdGenerator));
+        worker.involved_object = InvolvedObject { namespace: "ns".into(), name: "p".into(), ..Default::default() };
+        assert_eq!(worker.run_probe("Liveness", &kybern_json::from_value(probe).unwrap()).await, Ok(()));
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let events = api.trees(&Resource::new("", "v1", "events"));
+        assert_eq!(events[0]["reason"], "ProbeWarning");
+        assert_eq!(events[0]["message"], "Liveness probe warning: Probe terminated redirects, Response body: moved");
     }
 
     /// A runtime error leaves the probe's result unchanged, whether the runtime is unavailable or cannot run the
