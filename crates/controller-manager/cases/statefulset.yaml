@@ -327,6 +327,13 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - event: "Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pvc data-web-2 is being deleted"
+  - name: the set becomes the controller of a claim that it only owns
+    key: shop/web
+    with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x}, {apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: false}]}, spec: {}}]
+    want:
+      - batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [{uid: x}, {uid: s, controller: true, blockOwnerDeletion: true}]}}}]
+      - event: "Normal SuccessfulUpdate: update Pod web-0 in StatefulSet web successful"
   - name: a claim with another owner is left alone
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}

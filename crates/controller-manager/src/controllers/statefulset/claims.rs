@@ -133,9 +133,9 @@ impl<'a> ClaimManager<'a> {
         if owned_by_set {
             desired_by_uid.insert(&set.uid, controller_reference::<StatefulSet>(self.owner));
         }
-        let current_uids: Vec<&str> = current_owners.iter().filter(is_set_or_pod).map(|o| o.uid.as_str()).collect();
-        if current_uids.len() == desired_by_uid.len() && current_uids.iter().all(|uid| desired_by_uid.contains_key(uid))
-        {
+        let own_references: Vec<&OwnerRef> = current_owners.iter().filter(is_set_or_pod).collect();
+        let is_desired = |o: &&OwnerRef| o.controller && desired_by_uid.contains_key(o.uid.as_str());
+        if own_references.len() == desired_by_uid.len() && own_references.iter().all(is_desired) {
             return None;
         }
         Some(
