@@ -21,4 +21,5 @@ pub mod sandboxes;
 pub mod shutdown;
 pub mod stats;
 pub mod status;
+pub(crate) mod termination_metrics;
 pub mod tls;

@@ -142,7 +142,7 @@ impl CertificateMetrics {
     }
 }
 
-/// Adds all metrics that this module collects.
+/// Adds all metrics that this module collects, and the number of terminated containers.
 pub(super) fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
     let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
@@ -171,6 +171,7 @@ pub(super) fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
     ] {
         durations.add_histogram(out, name, help);
     }
+    super::termination_metrics::add_termination_metrics(out);
     let lifetime = "kubelet_certificate_manager_client_ttl_seconds";
     let errors = "kubelet_certificate_manager_client_expiration_renew_errors";
     CLIENT_CERTIFICATE.add(out, now, (lifetime, errors));

@@ -36,6 +36,7 @@ impl PodWorker {
             return Ok(());
         }
         let status = self.current_status(pod, observed, plan.finished);
+        self.last_report.terminations.count(pod.status.as_ref(), &status);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             // Release the resources first, because a client may create the next pod as soon as it sees this status.
             self.release_devices().await?;

@@ -11,6 +11,7 @@ use super::{PodContext, context, sandbox, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
 use crate::node::operation_metrics::{POD_START_DURATIONS, POD_SYNC_DURATIONS};
+use crate::node::termination_metrics::TerminationCounter;
 use crate::volumes::csi::{PodCsi, VolumeUser};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -127,6 +128,7 @@ pub(super) struct StatusReport {
     pub(super) status: Option<kybern_json::Value>,
     /// The pod's resource version after the report.
     pub(super) revision: Option<u64>,
+    pub(super) terminations: TerminationCounter,
 }
 
 /// The state for measuring how long a pod takes to start.
