@@ -1,5 +1,5 @@
 //! Tests connections to pods through an API server that listens on a port. The tests use SPDY and WebSocket clients,
-//! and a fake node that connects to the real gRPC listener. One test, which is ignored by default, uses kubectl.
+//! and a fake node that connects to the real gRPC listener. One test uses kubectl.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -389,8 +389,12 @@ async fn pods_services_and_nodes_are_proxied() {
     let slice = json!({ "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": { "name": "web-1", "labels": { "kubernetes.io/service-name": "web" } },
         "ports": [{ "name": "http", "port": 8080 }],
-        "endpoints": [{ "addresses": ["10.42.0.9"], "nodeName": "n1" }] });
-    create(Resource::new("discovery.k8s.io", "v1", "endpointslices"), slice).await;
+        "endpoints": [
+            { "addresses": ["10.42.0.8"], "nodeName": "n1" },
+            { "addresses": ["10.42.0.9"], "nodeName": "n1", "targetRef": { "kind": "Pod", "name": "web" } },
+        ] });
+    let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
+    create(slices.clone(), slice).await;
     let get = async |path: &'static str| {
         let mut headers = http::HeaderMap::new();
         for (name, value) in [("x-custom", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
@@ -408,15 +412,26 @@ async fn pods_services_and_nodes_are_proxied() {
     for header_text in ["te: trailers", "proxy-authorization"] {
         assert!(!lowercase_text.contains(header_text), "{header_text} was forwarded: {text}");
     }
+    let (code, text) = get("/api/v1/namespaces/default/services/web:80/proxy/").await;
+    assert!(code == 503 && text.contains("no endpoints available"), "no address is a pod's: {code} {text}");
+    let patch = json!([{ "op": "replace", "path": "/endpoints/1/addresses/0", "value": "10.42.0.7" }]).to_string();
+    let slice_target = Target { resource: slices, ..pod_target("web-1") };
+    api.write(&slice_target, Write::Patch("application/json-patch+json", patch.into())).await.expect("patched");
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
     {
         let (code, text) = get(path).await;
-        assert!(code == 201 && text.contains(">10.42.0.9:8080</a>"), "{path}: {code} {text}");
+        assert!(code == 201 && text.contains(">10.42.0.7:8080</a>"), "{path}: {code} {text}");
     }
     for path in ["/api/v1/namespaces/default/pods/web:81/proxy", "/api/v1/namespaces/default/services/web:80/proxy/"] {
         let (code, text) = request(&api_server, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 201 && text.contains("OPTIONS / HTTP/1.1"), "{path}: {code} {text}");
+    }
+    for (header, policy) in [("accept", Some("sandbox")), ("x-forwarded-for", None)] {
+        let page = http::Request::get("/api/v1/namespaces/default/pods/web:81/proxy/").header(header, "127.0.0.1");
+        let response = api_server.test_server.http(page.body(Bytes::new()).expect("a request")).await;
+        let actual = response.headers.get("content-security-policy").and_then(|value| value.to_str().ok());
+        assert_eq!((response.code, actual), (201, policy), "{header}");
     }
     let trace = request(&api_server, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
     assert_eq!(trace.await.err().map(|(code, _)| code), Some(405));
@@ -537,13 +552,13 @@ async fn feed_lists_objects_then_streams_changes() {
 
 /// Runs the real kubectl against the test server, once over WebSocket and once over SPDY.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs kubectl on the machine"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
+    let Some(program) = kybern_prerequisites::require_kubectl() else { return };
     let api_server = serve().await;
     connect_node(&api_server).await;
     let server = format!("--server=http://{}", api_server.address);
     for websockets in ["true", "false"] {
-        let mut command = tokio::process::Command::new("kubectl");
+        let mut command = tokio::process::Command::new(&program);
         command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets).env("KUBECONFIG", "/dev/null");
         command.args([&server, "exec", "-i", "web", "-c", "main", "--", "cat"]).stdin(std::process::Stdio::piped());
         command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
@@ -551,7 +566,7 @@ async fn kubectl_exec_works_over_websocket_and_spdy() {
         let mut stdin = child.stdin.take().expect("stdin");
         tokio::io::AsyncWriteExt::write_all(&mut stdin, b"hello").await.expect("write");
         drop(stdin);
-        let output = tokio::time::timeout(std::time::Duration::from_secs(20), child.wait_with_output()).await;
+        let output = tokio::time::timeout(std::time::Duration::from_secs(60), child.wait_with_output()).await;
         let output = output.expect("in time").expect("output");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "HELLO", "websockets {websockets}: {stderr}");

@@ -96,9 +96,9 @@ pub trait CertificateSigner: Send + Sync {
     fn sign_jws(&self, _id: &str, _secret: &str, _text: &str) -> Option<String> {
         None
     }
-    /// Returns true if `host` is the name or address of a server and `node` does not run on that server's machine. A
-    /// node that shares a machine with a server has the server's name.
-    fn is_server_on_other_machine(&self, _host: &str, _node: &str) -> bool {
+    /// Returns true if clients may reach a server on another machine than the node's at `host`. A node that shares a
+    /// machine with a server has the server's name and machine ID.
+    fn is_server_on_other_machine(&self, _host: &str, _node: &str, _machine_id: &str) -> bool {
         false
     }
 }
@@ -143,6 +143,12 @@ pub struct Config {
 /// resources. Definitions are often created in bulk.
 const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 
+/// Returns the field manager of a controller's writes. Tools such as Argo CD ignore the fields of [`NAME`]. As in
+/// Kubernetes, role aggregation has a manager of its own, by which it recognises the rules that it has written.
+fn field_manager(controller: &'static str) -> &'static str {
+    if controller == controllers::role_aggregation::NAME { controller } else { NAME }
+}
+
 /// Runs all controllers until `cancel` is cancelled.
 pub async fn run(config: Config, cancel: CancellationToken) {
     let steady = SteadyClock::new(Arc::clone(&config.clock));
@@ -164,6 +170,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         permissions: PermissionChanges::default(),
         metrics: config.controller_metrics,
         event_source: event_sources::event_source,
+        field_manager,
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(cancel.clone().run_until_cancelled_owned(lease));

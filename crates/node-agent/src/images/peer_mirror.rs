@@ -6,6 +6,7 @@
 //!
 //! Each Node's status shows which images it has. A server relays the content over the reverse stream of such a node.
 //! Direct connections between nodes would be faster, but would need a port on every node and fail behind NAT.
+//! The node that has the content checks in containerd's labels that it comes from the requested repository.
 
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use crate::api_connection::{ApiConnection, ConnectFn};
@@ -206,8 +207,9 @@ impl BlobFinder {
         let server = request_index.checked_rem(servers.len()).and_then(|i| servers.get(i));
         let channel = server.and_then(|s| (self.peers.connect)(s));
         let channel = channel.ok_or_else(|| tonic::Status::unavailable("no server is known"))?;
-        let BlobLookup { digest, offset, .. } = lookup;
-        let request = BlobRequest { node: node.into(), digest: digest.clone(), offset: *offset };
+        let BlobLookup { repository, digest, offset } = lookup;
+        // An agent that cannot check the repository finds no such digest, and the registry is used instead.
+        let request = BlobRequest { node: node.into(), digest: format!("{repository}@{digest}"), offset: *offset };
         let mut stream = NodeClient::new(channel).blob(request).await?.into_inner();
         let first_chunk = stream.message().await?.ok_or_else(|| tonic::Status::internal("the response is empty"))?;
         Ok((first_chunk.size, with_idle_timeout(first_chunk.bytes, stream)))

@@ -159,6 +159,11 @@ const MATRIX: &[(&str, bool)] = &[
     ("create ns - pods", true),
     ("delete ns - pods one", true),
     ("delete ns - pods two", false),
+    ("delete ns - pods gone", true),
+    ("patch ns - pods/status gone", true),
+    ("create ns - pods/eviction gone", true),
+    ("get ns - pods gone", false),
+    ("update ns - pods gone", false),
     ("update ns - pods one", false),
     ("patch ns - pods/status one", true),
     ("patch ns - pods/status two", false),
@@ -216,6 +221,14 @@ fn node_may_only_access_its_own_objects() {
             assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{cache_state}: {request}: {decision:?}");
         }
     }
+}
+
+#[test]
+fn a_subresource_in_the_resource_does_not_bypass_the_scope() {
+    let mut request = attributes(&user("system:node:n1,system:nodes"), "create ns - serviceaccounts/token other");
+    (request.resource, request.subresource) = ("serviceaccounts/token".into(), String::new());
+    let decision = UnionAuthorizer::new().authorize(&request, &lister());
+    assert!(!matches!(decision, Decision::Allow(_)), "{decision:?}");
 }
 
 /// One line of `cases/node.txt`.
