@@ -4,12 +4,12 @@ use crate::decl_type::{DeclType, ObjectType};
 use crate::environment::Environment;
 use crate::error::EvalError;
 use crate::eval::Limits;
+use crate::functions::quantity::QuantityValue;
 use crate::functions::semver::Version;
 use crate::program::Program;
 use crate::types::Type;
 use crate::value::{Key, Map, Text, Value};
 use kybern_api::json::Json;
-use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -160,8 +160,8 @@ fn read_attribute(value: Json<'_>) -> Result<Value<'static>, String> {
 
 fn read_capacity(value: Json<'_>) -> Result<Value<'static>, String> {
     let quantity = match value.get("value") {
-        Some(Json::String(text)) => text.parse().map_err(|_| format!("{text:?} is not a quantity"))?,
-        Some(Json::Int(int)) => Quantity::from_int(int),
+        Some(Json::String(text)) => QuantityValue::parse(text).map_err(|_| format!("{text:?} is not a quantity"))?,
+        Some(Json::Int(int)) => QuantityValue::from_int(int),
         _ => return Err("the capacity has no value".into()),
     };
     Ok(Value::Quantity(Arc::new(quantity)))

@@ -7,8 +7,9 @@ use crate::error::Result;
 use crate::estimate::estimate;
 use crate::eval::{Evaluation, Limits, Variables};
 use crate::issues::{CompileError, Issue};
+use crate::literals::find_bad_literal;
 use crate::parser::{check_height, parse};
-use crate::plan::{Node, plan};
+use crate::plan::{BadLiteral, Node, plan};
 use crate::types::Type;
 use crate::value::Value;
 use std::fmt;
@@ -21,6 +22,7 @@ pub struct Program {
     used_variables: Vec<Arc<str>>,
     height: u32,
     max_cost: u64,
+    literal_error: Option<Box<CompileError>>,
 }
 
 impl fmt::Debug for Program {
@@ -53,10 +55,11 @@ impl Program {
         // add up.
         let height = parsed.height + environment.max_variable_height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
-        let root = plan(&checked, &parsed.root).map_err(|bad_literal| {
+        let to_error = |bad_literal: BadLiteral| {
             let offset = parsed.offsets.get(bad_literal.id as usize).copied().unwrap_or_default();
             CompileError::new(source, vec![Issue { offset, message: bad_literal.message }])
-        })?;
+        };
+        let root = plan(&checked, &parsed.root).map_err(to_error)?;
         let dyn_type = DeclType::simple(Type::Dyn, u64::MAX, 1);
         let first_variable_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);
         Ok(Self {
@@ -65,7 +68,13 @@ impl Program {
             used_variables: environment.used_variable_names(&checked),
             height,
             max_cost: estimate(&checked, &parsed.root, first_variable_type),
+            literal_error: find_bad_literal(&checked, &parsed.root).map(to_error).map(Box::new),
         })
+    }
+    /// Returns the error in a regular expression or format string for which Kubernetes rejects the expression. New
+    /// expressions must have none; stored ones are evaluated all the same.
+    pub fn literal_error(&self) -> Option<&CompileError> {
+        self.literal_error.as_deref()
     }
     /// Returns the type of the result.
     pub fn output_type(&self) -> &Type {

@@ -9,6 +9,7 @@ use crate::error::{EvalError, Result};
 use crate::functions::authorizer::AuthorizerValue;
 use crate::functions::formats::Format;
 use crate::functions::network::Cidr;
+use crate::functions::quantity::QuantityValue;
 use crate::functions::regex::Pattern;
 use crate::functions::semver::Version;
 use crate::functions::url::Url;
@@ -16,7 +17,6 @@ use crate::types::Type;
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use kybern_api::json::Json;
-use kybern_api::meta::quantity::Quantity;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -63,7 +63,7 @@ pub enum Value<'a> {
     /// `net.CIDR`
     Cidr(Cidr),
     /// `kubernetes.Quantity`
-    Quantity(Arc<Quantity>),
+    Quantity(Arc<QuantityValue>),
     /// `kubernetes.URL`
     Url(Arc<Url>),
     /// `kubernetes.Semver`
@@ -232,7 +232,7 @@ impl<'a> Value<'a> {
             (Self::Optional(Some(a)), Self::Optional(Some(b))) => a.equals(b)?,
             (Self::Ip(a), Self::Ip(b)) => a == b,
             (Self::Cidr(a), Self::Cidr(b)) => a == b,
-            (Self::Quantity(a), Self::Quantity(b)) => a == b,
+            (Self::Quantity(a), Self::Quantity(b)) => a.amount == b.amount,
             (Self::Url(a), Self::Url(b)) => a == b,
             (Self::Semver(a), Self::Semver(b)) => a == b,
             (Self::Format(a), Self::Format(b)) => a.name == b.name,

@@ -7,11 +7,11 @@ pub(crate) mod lists;
 pub(crate) mod network;
 mod operators;
 mod optional;
-mod quantity;
+pub(crate) mod quantity;
 pub(crate) mod regex;
 pub(crate) mod semver;
 mod strings;
-mod text_format;
+pub(crate) mod text_format;
 pub(crate) mod time;
 pub(crate) mod url;
 

@@ -3,9 +3,9 @@
 use super::OverloadSpec;
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
+use crate::re2;
 use crate::value::Value;
 use regex::Regex;
-use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Maximum size of a compiled regular expression, in bytes.
@@ -50,133 +50,17 @@ impl Pattern {
 /// # Errors
 /// When the text is not a valid regular expression.
 pub fn compile(source: &str) -> std::result::Result<Regex, String> {
-    let compiled = regex::RegexBuilder::new(&from_re2(source)).size_limit(MAX_COMPILED_SIZE).build();
+    let compiled = regex::RegexBuilder::new(&re2::translate(source).pattern).size_limit(MAX_COMPILED_SIZE).build();
     compiled.map_err(|e| match e {
         regex::Error::CompiledTooBig(_) => "expression too large".to_owned(),
         other => other.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
     })
 }
 
-/// Rewrites RE2 syntax that means something else in the `regex` crate. In RE2, classes such as `\d` match only ASCII,
-/// and some characters that are special in the `regex` crate have no special meaning.
-fn from_re2(source: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
-    if source.chars().all(is_plain) {
-        return Cow::Borrowed(source);
-    }
-    let mut out = String::with_capacity(source.len() + 16);
-    let mut rest = source;
-    let mut in_class = false;
-    while let Some(c) = rest.chars().next() {
-        let after = &rest[c.len_utf8()..];
-        rest = match c {
-            '\\' => translate_escape(after, in_class, &mut out),
-            '[' if !in_class => {
-                in_class = true;
-                copy_class_start(after, &mut out)
-            }
-            '[' if after.starts_with(':') => {
-                let end = after.find(":]").map_or(0, |end| end + 2);
-                out.push('[');
-                out.push_str(&after[..end]);
-                &after[end..]
-            }
-            ']' if in_class => {
-                in_class = false;
-                out.push(c);
-                after
-            }
-            '[' | '&' | '~' if in_class => {
-                out.push('\\');
-                out.push(c);
-                after
-            }
-            '-' if in_class && after.starts_with('-') => {
-                out.push_str("\\-");
-                after
-            }
-            '{' if !in_class && !is_repetition(after) => {
-                out.push_str("\\{");
-                after
-            }
-            other => {
-                out.push(other);
-                after
-            }
-        };
-    }
-    Cow::Owned(out)
-}
-
-/// Copies the start of a character class and returns the remaining text. A `]` at the very start of a class is an
-/// ordinary character, so it is escaped.
-fn copy_class_start<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
-    out.push('[');
-    if let Some(after) = rest.strip_prefix('^') {
-        out.push('^');
-        rest = after;
-    }
-    if let Some(after) = rest.strip_prefix(']') {
-        out.push_str("\\]");
-        rest = after;
-    }
-    rest
-}
-
-/// Returns true if the text after a `{` completes a repetition such as `{2,5}`.
-fn is_repetition(after: &str) -> bool {
-    let Some((inside, _)) = after.split_once('}') else { return false };
-    let (min, max) = inside.split_once(',').unwrap_or((inside, ""));
-    let is_all_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    !min.is_empty() && is_all_digits(min) && is_all_digits(max)
-}
-
-fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
-    let Some(c) = rest.chars().next() else {
-        out.push('\\');
-        return rest;
-    };
-    let after = &rest[c.len_utf8()..];
-    let ascii_class = match (c, in_class) {
-        ('d', _) => "0-9",
-        ('w', _) => "0-9A-Za-z_",
-        ('s', _) => "\\t\\n\\x0C\\r ",
-        ('D', _) => "^0-9",
-        ('W', _) => "^0-9A-Za-z_",
-        ('S', _) => "^\\t\\n\\x0C\\r ",
-        ('b', false) => {
-            out.push_str("(?-u:\\b)");
-            return after;
-        }
-        ('<' | '>', _) => {
-            out.push(c);
-            return after;
-        }
-        ('Q', false) => {
-            let end = after.find("\\E").unwrap_or(after.len());
-            out.push_str(&regex::escape(&after[..end]));
-            return after.get(end + 2..).unwrap_or_default();
-        }
-        ('0'..='7', _) if after.starts_with(|c: char| c.is_digit(8)) || c == '0' => {
-            let digits: String = rest.chars().take(3).take_while(|c| c.is_digit(8)).collect();
-            out.push_str(&format!("\\x{{{:x}}}", u32::from_str_radix(&digits, 8).unwrap_or_default()));
-            return &rest[digits.len()..];
-        }
-        _ => {
-            out.push('\\');
-            out.push(c);
-            return after;
-        }
-    };
-    // A negated class needs brackets of its own, even inside another class.
-    if in_class && !ascii_class.starts_with('^') {
-        out.push_str(ascii_class);
-    } else {
-        out.push('[');
-        out.push_str(ascii_class);
-        out.push(']');
-    }
-    after
+/// Returns the reason why Kubernetes rejects a regular expression that still compiles. New patterns must have no
+/// such problem.
+pub fn syntax_problem(source: &str) -> Option<String> {
+    re2::translate(source).problem
 }
 
 /// Calls `run` with the string in the first argument and the regular expression in the second.

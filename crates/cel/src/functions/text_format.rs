@@ -10,6 +10,8 @@ use crate::value::{Key, Value};
 const DEFAULT_PRECISION: usize = 6;
 /// Maximum number of digits after the decimal point; more would only waste memory.
 const MAX_PRECISION: usize = 1000;
+const STRING_REQUIREMENT: &str = "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, \
+                                  types, durations, and timestamps";
 
 pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [Value::String(text), Value::List(values)] = arguments else { return Err(EvalError::NoSuchOverload) };
@@ -35,7 +37,22 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::text(out))
 }
 
-fn parse_precision(text: &str) -> Result<(usize, &str)> {
+/// Returns the types that a clause accepts, in the words of an error message.
+pub(crate) fn requirement(clause: char) -> Result<&'static str> {
+    Ok(match clause {
+        's' => STRING_REQUIREMENT,
+        'd' => "decimal clause can only be used on integers",
+        'f' => "fixed-point clause can only be used on doubles",
+        'e' => "scientific clause can only be used on doubles",
+        'b' => "only integers and bools can be formatted as binary",
+        'o' => "octal clause can only be used on integers",
+        'x' | 'X' => "only integers, byte buffers, and strings can be formatted as hex",
+        _ => return Err(EvalError::new(format!("unrecognized formatting clause \"{clause}\""))),
+    })
+}
+
+/// Splits the text after a `%` into the precision and the rest.
+pub(crate) fn parse_precision(text: &str) -> Result<(usize, &str)> {
     let Some(after) = text.strip_prefix('.') else { return Ok((DEFAULT_PRECISION, text)) };
     let end = after.find(|c: char| !c.is_ascii_digit()).unwrap_or(after.len());
     match after[..end].parse() {
@@ -45,17 +62,9 @@ fn parse_precision(text: &str) -> Result<(usize, &str)> {
 }
 
 fn write_clause(out: &mut String, clause: char, precision: usize, value: &Value<'_>) -> Result<()> {
-    let clause_error = || {
-        let requirement = match clause {
-            'd' => "decimal clause can only be used on integers",
-            'f' => "fixed-point clause can only be used on doubles",
-            'e' => "scientific clause can only be used on doubles",
-            'b' => "only integers and bools can be formatted as binary",
-            'o' => "octal clause can only be used on integers",
-            'x' | 'X' => "only integers, byte buffers, and strings can be formatted as hex",
-            _ => return EvalError::new(format!("unrecognized formatting clause \"{clause}\"")),
-        };
-        EvalError::new(format!("error during formatting: {requirement}, was given {}", value.type_of()))
+    let clause_error = || match requirement(clause) {
+        Ok(text) => EvalError::new(format!("error during formatting: {text}, was given {}", value.type_of())),
+        Err(error) => error,
     };
     let text = match (clause, value) {
         ('s', value) => format_as_string(value)?,
@@ -161,8 +170,7 @@ fn format_scalar(value: &Value<'_>) -> Result<String> {
         Value::Uint(uint) => uint.to_string(),
         Value::Timestamp(timestamp, offset) => format_timestamp(*timestamp, *offset),
         other => {
-            let text = "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, \
-                        durations, and timestamps";
+            let text = STRING_REQUIREMENT;
             return Err(EvalError::new(format!("error during formatting: {text}, was given {}", other.type_of())));
         }
     })

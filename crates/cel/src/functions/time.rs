@@ -6,7 +6,10 @@ use crate::error::{EvalError, Result};
 use crate::value::Value;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
+use kybern_api::cron;
 use kybern_api::meta::time::parse_go_duration;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     (".getFullYear(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
@@ -50,8 +53,19 @@ fn date_part<'a>(arguments: &[Value<'a>], extract: fn(&Zoned) -> i64) -> Result<
 
 /// Returns a time zone by its name, or by an offset such as `-08:00`.
 fn time_zone(name: &str) -> Result<TimeZone> {
-    let zone = if name.contains(':') { parse_offset(name).map(TimeZone::fixed) } else { TimeZone::get(name).ok() };
-    zone.ok_or_else(|| EvalError::new(format!("unknown time zone {name}")))
+    // Parsing a zone's rules takes far longer than the cost of a call stands for. There are about 600 zones.
+    static PARSED_ZONES: Mutex<BTreeMap<String, TimeZone>> = Mutex::new(BTreeMap::new());
+    if name.contains(':') {
+        let zone = parse_offset(name).map(TimeZone::fixed);
+        return zone.ok_or_else(|| EvalError::new(format!("unknown time zone {name}")));
+    }
+    let mut zones = PARSED_ZONES.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(zone) = zones.get(name) {
+        return Ok(zone.clone());
+    }
+    let zone = cron::time_zone(name).map_err(EvalError::new)?;
+    zones.insert(name.to_owned(), zone.clone());
+    Ok(zone)
 }
 
 /// Parses `-08:00` or `08:00`.
@@ -119,26 +133,49 @@ pub(crate) fn parse_schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))
 }
 
-/// Parses a field whose schema has `format: duration`. The value is either a Go duration or a number with a unit name,
-/// such as `3 days`.
+/// Parses a field whose schema has `format: duration`.
 pub(crate) fn parse_schema_duration<'a>(text: &str) -> Result<Value<'a>> {
-    let parse_with_unit_name = || {
-        let (number, unit) = text.trim().split_once(' ')?;
-        let seconds = match unit.trim().trim_end_matches('s') {
-            "second" | "sec" => 1,
-            "minute" | "min" => 60,
-            "hour" | "hr" => 3600,
-            "day" => 86_400,
-            "week" => 604_800,
-            _ => return None,
-        };
-        number.parse::<i64>().ok()?.checked_mul(seconds)?.checked_mul(1_000_000_000)
-    };
-    parse_go_duration(text)
-        .ok()
-        .or_else(parse_with_unit_name)
+    parse_duration_format(text)
         .map(Value::Duration)
         .ok_or_else(|| EvalError::new(format!("Invalid duration {text}: unable to parse")))
+}
+
+/// The units of `format: duration`: their abbreviations, the start of their full name, and their nanoseconds.
+const DURATION_UNITS: [(&[&str], &str, i64); 8] = [
+    (&["ns"], "nano", 1),
+    (&["us", "µs"], "micro", 1_000),
+    (&["ms"], "milli", 1_000_000),
+    (&["s"], "sec", 1_000_000_000),
+    (&["m"], "min", 60_000_000_000),
+    (&["h", "hr"], "hour", 3_600_000_000_000),
+    (&["d"], "day", 86_400_000_000_000),
+    (&["w", "wk"], "week", 604_800_000_000_000),
+];
+
+/// Parses a string with `format: duration` into nanoseconds. It is either a Go duration, or any text in which at least
+/// one number is followed by a unit, such as `1d` or `2 weeks and 3 days`.
+pub fn parse_duration_format(text: &str) -> Option<i64> {
+    if let Ok(nanoseconds) = parse_go_duration(text) {
+        return Some(nanoseconds);
+    }
+    let (mut total, mut rest) = (None::<i64>, text);
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let (number, after) = split_while(&rest[start..], |c| c.is_ascii_digit());
+        let (word, after) = split_while(after.trim_ascii_start(), |c| c.is_ascii_alphabetic() || c == 'µ');
+        let word = word.to_ascii_lowercase();
+        let unit = DURATION_UNITS.iter().find(|(short, name, _)| short.contains(&&*word) || word.starts_with(name));
+        if let Some((_, _, nanoseconds)) = unit {
+            let amount = number.parse::<i64>().ok()?.saturating_mul(*nanoseconds);
+            total = Some(total.unwrap_or_default().saturating_add(amount));
+        }
+        rest = after;
+    }
+    total
+}
+
+/// Splits a string before the first character that does not match.
+fn split_while(text: &str, is_match: fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !is_match(c)).unwrap_or(text.len()))
 }
 
 /// Formats a duration in seconds, like CEL's `string()`.

@@ -87,7 +87,8 @@ impl Url {
         Ok(url)
     }
 
-    fn hostname(&self) -> &str {
+    /// Returns the host without its port.
+    pub fn hostname(&self) -> &str {
         match self.host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((address, _)) => address,
             None => self.host.split_once(':').map_or(&self.host, |(name, _)| name),
