@@ -212,7 +212,8 @@ pub struct CellInput<'a> {
 /// A field that field selectors support.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelectableField {
-    /// Path as written in a selector, for example `spec.nodeName`.
+    /// Path as written in a selector, for example `spec.nodeName`. Empty if only other versions of a custom resource
+    /// can select by this field.
     pub path: SmolStr,
     /// An older, alternative name (`spec.host`).
     pub alias: Option<SmolStr>,

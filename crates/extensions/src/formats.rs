@@ -1,10 +1,11 @@
 //! The values of a schema's `format` keyword that Kubernetes validates, for strings and numbers. Other formats are
 //! ignored.
 
-use base64::Engine;
 use kybern_api::meta::names;
-use kybern_api::meta::time::parse_go_duration;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use kybern_cel::{Url, parse_duration_format};
+use regex::Regex;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::LazyLock;
 
 /// Returns true if `text` is valid for `format`, or if the format is unknown. The caller must remove dashes from the
 /// format's name (`datetime`, not `date-time`).
@@ -17,7 +18,7 @@ pub fn is_known(ty: &str, format: &str) -> bool {
     match ty {
         "integer" => matches!(format, "int32" | "int64"),
         "number" => matches!(format, "float" | "double"),
-        "string" => FORMATS.iter().any(|(name, _)| *name == format.replace('-', "")),
+        "" | "string" => FORMATS.iter().any(|(name, _)| *name == format.replace('-', "")),
         _ => false,
     }
 }
@@ -26,10 +27,10 @@ type NamedFormat = (&'static str, fn(&str) -> bool);
 
 const FORMATS: [NamedFormat; 26] = [
     ("bsonobjectid", |text| text.len() == 24 && is_hex(text)),
-    ("uri", is_uri),
+    ("uri", |text| text == "*" || Url::parse(text).is_ok()),
     ("email", is_email),
     ("hostname", is_hostname),
-    ("ipv4", |text| parse_ipv4(text).is_some()),
+    ("ipv4", |text| parse_ipv4(text).is_some() || text.contains('.') && text.parse::<Ipv6Addr>().is_ok()),
     ("ipv6", |text| text.parse::<Ipv6Addr>().is_ok()),
     ("cidr", is_cidr),
     ("mac", is_mac),
@@ -41,13 +42,13 @@ const FORMATS: [NamedFormat; 26] = [
     ("isbn10", is_isbn10),
     ("isbn13", is_isbn13),
     ("creditcard", is_credit_card),
-    ("ssn", |text| has_groups(text, &[3, 2, 4], |c| c.is_ascii_digit())),
+    ("ssn", |text| text.len() == 11 && has_groups(text, &[3, 2, 4], 10, &['-', ' '])),
     ("hexcolor", is_hex_color),
     ("rgbcolor", is_rgb_color),
-    ("byte", |text| base64::engine::general_purpose::STANDARD.decode(text).is_ok()),
+    ("byte", is_base64),
     ("password", |_| true),
-    ("date", |text| text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok()),
-    ("duration", is_duration),
+    ("date", is_date),
+    ("duration", |text| parse_duration_format(text).is_some()),
     ("datetime", is_date_time),
     ("k8sshortname", |text| names::label(text).is_empty()),
     ("k8slongname", |text| names::subdomain(text).is_empty()),
@@ -57,38 +58,66 @@ fn is_hex(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// Returns true if the dash-separated groups in `text` have the given lengths and contain only allowed characters.
-fn has_groups(text: &str, lengths: &[usize], is_allowed: fn(char) -> bool) -> bool {
-    let parts: Vec<&str> = text.split('-').collect();
-    parts.iter().map(|part| part.len()).eq(lengths.iter().copied()) && parts.iter().all(|p| p.chars().all(is_allowed))
+/// Returns true if `text` consists of groups of digits with these lengths. A separator may follow each but the last.
+fn has_groups(mut text: &str, lengths: &[usize], radix: u32, separators: &[char]) -> bool {
+    for (index, length) in lengths.iter().enumerate() {
+        if index > 0 {
+            text = text.strip_prefix(separators).unwrap_or(text);
+        }
+        match text.split_at_checked(*length) {
+            Some((group, rest)) if group.chars().all(|c| c.is_digit(radix)) => text = rest,
+            _ => return false,
+        }
+    }
+    text.is_empty()
 }
 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
-    let is_hex_digit = |c: char| c.is_ascii_hexdigit();
-    let digits: String = text.chars().filter(|c| *c != '-').collect();
-    let is_well_formed = has_groups(text, &[8, 4, 4, 4, 12], is_hex_digit) || (text.len() == 32 && is_hex(text));
-    is_well_formed && version.is_none_or(|version| digits.chars().nth(12) == Some(version))
+    let digit = |index: usize| text.chars().filter(|c| *c != '-').nth(index).unwrap_or_default();
+    let has_version = |version: char| digit(12) == version && (version == '3' || "89abAB".contains(digit(16)));
+    has_groups(text, &[8, 4, 4, 4, 12], 16, &['-']) && version.is_none_or(has_version)
 }
 
-fn is_uri(text: &str) -> bool {
-    let scheme = text.split_once(':').map_or("", |(scheme, _)| scheme);
-    let has_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
-    (has_scheme || text.starts_with('/')) && !text.contains(|c: char| c.is_ascii_control() || c == ' ')
-}
-
+/// Accepts an address as in the header of a mail: `a@b`, `a@b (Name)` or `Name <a@b>`.
 fn is_email(text: &str) -> bool {
-    let Some((name, host)) = text.rsplit_once('@') else { return false };
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".!#$%&'*+/=?^_`{|}~-".contains(c) || !c.is_ascii();
-    !name.is_empty() && !host.is_empty() && name.chars().all(is_allowed) && !host.contains(char::is_whitespace)
+    let is_atom_char = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+/=?^_`{|}~-".contains(c) || !c.is_ascii();
+    let is_dot_atom = |text: &str| text.split('.').all(|atom| !atom.is_empty() && atom.chars().all(is_atom_char));
+    let is_quoted = |text: &str| between(text, '"', '"').is_some_and(|text| !text.replace("\\\"", "").contains('"'));
+    let is_name = |name: &str| is_quoted(name) || name.chars().all(|c| is_atom_char(c) || " \t.()".contains(c));
+    let text = text.trim_matches([' ', '\t']);
+    let address = match text.strip_suffix('>').and_then(|text| text.rsplit_once('<')) {
+        Some((name, address)) if is_name(name.trim_end()) => address,
+        Some(_) => return false,
+        None => text.strip_suffix(')').and_then(|text| text.split_once('(')).map_or(text, |(text, _)| text.trim_end()),
+    };
+    let Some((user, host)) = address.rsplit_once('@') else { return false };
+    let is_ip_address = between(host, '[', ']').is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
+    (is_dot_atom(user) || is_quoted(user) && user.len() > 2) && (is_dot_atom(host) || is_ip_address)
 }
 
+fn between(text: &str, first: char, last: char) -> Option<&str> {
+    text.strip_prefix(first)?.strip_suffix(last)
+}
+
+/// Accepts the host names that Kubernetes accepts. A name without dots can have a dash only in second place, and the
+/// last label of any other name consists of two or more letters.
 fn is_hostname(text: &str) -> bool {
-    let is_valid_label = |label: &str| {
-        let has_valid_chars = label.chars().all(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        !label.is_empty() && label.len() <= 63 && has_valid_chars && !label.starts_with('-') && !label.ends_with('-')
+    static FORBIDDEN: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"[^-.0-9\pL\pS]").ok());
+    let is_valid_label = |label: &str| (1..=63).contains(&label.len()) && !label.starts_with('-');
+    let has_valid_dashes = match text.rsplit_once('.') {
+        None => !text.chars().skip(2).any(|c| c == '-'),
+        Some((_, last)) => !text.contains("-.") && last.chars().count() > 1 && last.chars().all(char::is_alphabetic),
     };
-    text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_valid_label)
+    text.len() <= 255
+        && text.split('.').all(is_valid_label)
+        && has_valid_dashes
+        && FORBIDDEN.as_ref().is_some_and(|forbidden| !forbidden.is_match(text))
+}
+
+fn is_base64(text: &str) -> bool {
+    let data = text.trim_end_matches('=');
+    let has_valid_length = !text.is_empty() && text.len().is_multiple_of(4) && text.len() - data.len() <= 2;
+    has_valid_length && data.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'+' || b == b'/')
 }
 
 /// Parses an IPv4 address. Unlike the standard parser, it accepts leading zeros.
@@ -144,9 +173,14 @@ fn is_credit_card(text: &str) -> bool {
         if value > 9 { value - 9 } else { value }
     };
     let sum: u32 = digits.iter().rev().enumerate().map(luhn_value).sum();
-    (13..=19).contains(&digits.len())
-        && sum.is_multiple_of(10)
-        && text.chars().all(|c| c.is_ascii_digit() || "- ".contains(c))
+    let has_known_issuer = match digits[..] {
+        [4, ..] => matches!(digits.len(), 13 | 16),
+        [5, 1..=5, ..] | [6, 0, 1, 1, ..] | [6, 5, ..] | [3, 5, ..] => digits.len() == 16,
+        [3, 4 | 7, ..] | [2, 1, 3, 1, ..] | [1, 8, 0, 0, ..] => digits.len() == 15,
+        [3, 0, 0..=5, ..] | [3, 6 | 8, ..] => digits.len() == 14,
+        _ => false,
+    };
+    has_known_issuer && sum.is_multiple_of(10)
 }
 
 fn is_hex_color(text: &str) -> bool {
@@ -156,23 +190,28 @@ fn is_hex_color(text: &str) -> bool {
 
 fn is_rgb_color(text: &str) -> bool {
     let Some(inside) = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')) else { return false };
-    let parts: Vec<_> = inside.split(',').map(|part| part.trim().parse::<u8>()).collect();
-    parts.len() == 3 && parts.iter().all(Result::is_ok)
+    let is_byte = |part: &str| part.parse::<u8>().is_ok_and(|number| number.to_string() == part);
+    inside.split(',').count() == 3 && inside.split(',').map(str::trim_ascii).all(is_byte)
 }
 
-fn is_duration(text: &str) -> bool {
-    let parse_words = || {
-        let (number, unit) = text.trim().split_once(' ')?;
-        let unit = unit.trim().trim_end_matches('s');
-        let is_known_unit = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
-        (is_known_unit && number.parse::<i64>().is_ok()).then_some(())
-    };
-    parse_go_duration(text).is_ok() || parse_words().is_some()
+fn is_date(text: &str) -> bool {
+    text.len() == 10 && has_groups(text, &[4, 2, 2], 10, &['-']) && text.parse::<jiff::civil::Date>().is_ok()
 }
 
+/// Accepts a time in the format of RFC 3339, without leap seconds.
 fn is_date_time(text: &str) -> bool {
-    let has_separator = text.as_bytes().get(10).is_some_and(|c| matches!(c, b'T' | b't' | b' '));
-    has_separator && text.parse::<jiff::Timestamp>().is_ok()
+    let Some((date, time)) = text.split_once(['T', 't']) else { return false };
+    let Some((time, zone)) = time.find(['Z', 'z', '+', '-']).map(|index| time.split_at(index)) else { return false };
+    let (time, fraction) = time.split_once(['.', ',']).unwrap_or((time, "0"));
+    let is_valid_time = time.len() == 8
+        && has_groups(time, &[2, 2, 2], 10, &[':'])
+        && time.split(':').zip(["23", "59", "59"]).all(|(number, max)| number <= max);
+    let is_offset = |offset: &str| offset.len() == 5 && has_groups(offset, &[2, 2], 10, &[':']);
+    is_date(date)
+        && is_valid_time
+        && !fraction.is_empty()
+        && fraction.bytes().all(|b| b.is_ascii_digit())
+        && (zone.eq_ignore_ascii_case("Z") || zone.strip_prefix(['+', '-']).is_some_and(is_offset))
 }
 
 #[cfg(test)]

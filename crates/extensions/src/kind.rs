@@ -6,7 +6,7 @@ use crate::conversion::ConversionWebhook;
 use crate::definition::{DEFINITION_STRATEGY, is_condition_true};
 use crate::device_selectors::SELECTOR_STRATEGIES;
 use crate::policy::POLICY_STRATEGIES;
-use crate::resource::{CustomResourceStrategy, replicas_paths};
+use crate::resource::CustomResourceStrategy;
 use crate::stored_version::{first_storage_version, has_conversion_webhook};
 use crate::version::Version;
 use crate::webhook::CONFIGURATION_STRATEGIES;
@@ -151,16 +151,17 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
     }
 }
 
-/// Returns every field that is selectable in any of `versions`. Objects must have the same fields in all of these
-/// versions.
-fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
+/// Returns every field that is selectable in any of `versions`, which share one cache of objects. Only the fields that
+/// `version_spec` declares get a name for selectors.
+fn selectable_fields(version_spec: &Value, versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
     for declared_field in versions.iter().flat_map(|version| list(version, "selectableFields")) {
-        let path = SmolStr::new(text(declared_field, "jsonPath").trim_start_matches('.'));
-        if !fields.iter().any(|field| field.path == path) {
+        let source = SmolStr::new(text(declared_field, "jsonPath").trim_start_matches('.'));
+        if !fields.iter().any(|field| field.source == source) {
+            let is_selectable = list(version_spec, "selectableFields").contains(declared_field);
             fields.push(SelectableField {
-                source: path.clone(),
-                path,
+                path: if is_selectable { source.clone() } else { SmolStr::default() },
+                source,
                 alias: None,
                 fallback: None,
                 default_value: SmolStr::default(),
@@ -214,7 +215,7 @@ impl KindDefBuilder<'_> {
             storage_version: Arc::clone(storage_version),
             api_version: api_version.clone(),
             kind: kind.to_owned(),
-            replicas_paths: replicas_paths(version_spec),
+            scale: scale_paths(version_spec),
         };
         KindDef {
             group: group.into(),
@@ -237,7 +238,7 @@ impl KindDefBuilder<'_> {
             }],
             storage_version: 0,
             storage_resource: (!is_main).then(|| (group.into(), self.accepted_name("plural").into())),
-            selectable_fields: selectable_fields(compatible_versions),
+            selectable_fields: selectable_fields(version_spec, compatible_versions),
             indexed_field: None,
             columns: columns(version_spec),
             name_rule: NameRule::Subdomain,

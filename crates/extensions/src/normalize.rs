@@ -73,7 +73,7 @@ fn prune_value(context: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, r
                         // `additionalProperties: true` declares the fields, but not their content.
                         Some((None, AdditionalProperties::Any)) => None,
                         Some((None, AdditionalProperties::None)) | None => {
-                            if !preserve_unknown {
+                            if !preserve_unknown && !context.schema.is_some_and(Schema::forbids_additional_properties) {
                                 unknown_fields.push(name.clone());
                             }
                             continue;

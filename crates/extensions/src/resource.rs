@@ -1,12 +1,13 @@
 //! The API server's strategy for custom resources: validation, defaults, and when `metadata.generation` increases.
 
 use crate::path::Path;
+use crate::ratcheting::{ratcheted_causes_by, without_indexes};
 use crate::version::Version;
 use crate::{embedded, validation};
 use kybern_api::custom::CustomVersion;
 use kybern_api::json::{Json, JsonObject};
-use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
-use kybern_api::tree::{list, text};
+use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, ScalePaths, Strategy};
+use kybern_api::tree::{at, list};
 use kybern_json::{Map, Value};
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ pub struct CustomResourceStrategy {
     pub(crate) storage_version: Arc<Version>,
     pub(crate) api_version: String,
     pub(crate) kind: String,
-    /// The JSON paths of the replica counts in spec and status, if there is a scale subresource.
-    pub(crate) replicas_paths: Vec<String>,
+    /// The fields of the scale subresource, if there is one.
+    pub(crate) scale: Option<ScalePaths>,
 }
 
 /// An object together with its `apiVersion` and `kind`, which stored objects omit.
@@ -57,17 +58,22 @@ impl CustomResourceStrategy {
         Some(ObjectWithTypeMeta { fields: obj.as_object()?, api_version: &self.api_version, kind: &self.kind })
     }
 
-    fn check_replicas(&self, obj: &Value, causes: &mut Causes) {
-        for json_path in &self.replicas_paths {
-            let pointer = json_path.replace('.', "/");
-            let Some(replicas) = obj.pointer(&pointer).and_then(Value::as_i64) else { continue };
-            let path = Path::ROOT.field(json_path.trim_start_matches('.'));
-            if replicas < 0 {
-                causes.push(path.invalid(replicas, "should be a non-negative integer"));
-            } else if replicas > i64::from(i32::MAX) {
-                causes.push(path.invalid(replicas, format_args!("should be less than or equal to {}", i32::MAX)));
-            }
+    /// Validates the fields that the scale subresource reads.
+    fn check_scale_fields(&self, obj: &Value) -> Causes {
+        let Some(ScalePaths { spec, status, selector }) = &self.scale else { return Vec::new() };
+        let mut causes = Vec::new();
+        for (path, replicas) in [spec, status].into_iter().filter_map(|path| Some((path, at(obj, path)?))) {
+            let problem = match replicas.as_i64() {
+                Some(count) if count > i64::from(i32::MAX) => format!("should be less than or equal to {}", i32::MAX),
+                Some(0..) => continue,
+                Some(_) | None => "should be a non-negative integer".to_owned(),
+            };
+            causes.push(Path::ROOT.field(path).invalid(replicas, problem));
         }
+        if let Some(value) = at(obj, selector).filter(|value| !selector.is_empty() && value.as_str().is_none()) {
+            causes.push(Path::ROOT.field(selector).invalid(value, "should be a string"));
+        }
+        causes
     }
 }
 
@@ -91,15 +97,21 @@ impl Strategy for CustomResourceStrategy {
         old: Option<&Value>,
         causes: &mut Causes,
     ) -> Vec<String> {
+        let compiled = self.version.compiled();
+        // Stored objects may break these rules, so errors that the old object has too are not reported.
+        let check_fields = |obj: &Value| {
+            let (mut causes, is_embedded) = (self.check_scale_fields(obj), false);
+            causes.extend(embedded::check(&compiled.schema, obj, is_embedded, &Path::ROOT));
+            causes
+        };
+        let field_causes = ratcheted_causes_by(obj, old, check_fields, without_indexes);
         let (Some(new), old) = (self.with_type_meta(obj), old.and_then(|old| self.with_type_meta(old))) else {
             return Vec::new();
         };
         let (new, old) = (Json::Object(&new), old.as_ref().map(|old| Json::Object(old)));
-        let compiled = self.version.compiled();
         let mut errors = validation::ValidationErrors::default();
         validation::validate(&compiled.schema, new, old, &Path::ROOT, &mut errors);
-        self.check_replicas(obj, &mut errors.causes);
-        embedded::check(&compiled.schema, new, &Path::ROOT, &mut errors);
+        errors.causes.extend(field_causes);
         validation::check_unique(&compiled.schema, new, old, &mut errors);
         let blocks_rules = errors.blocks_rules;
         causes.extend(errors.causes);
@@ -139,10 +151,4 @@ impl Strategy for CustomResourceStrategy {
     fn tracks_generation(&self, _def: &KindDef) -> bool {
         true
     }
-}
-
-/// Returns the JSON paths of the replica counts in a version's scale subresource.
-pub(crate) fn replicas_paths(version: &Value) -> Vec<String> {
-    let path = |name: &str| text(version, &format!("subresources.scale.{name}")).to_owned();
-    [path("specReplicasPath"), path("statusReplicasPath")].into_iter().filter(|path| !path.is_empty()).collect()
 }

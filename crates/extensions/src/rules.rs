@@ -426,7 +426,7 @@ impl RulesEvaluation<'_> {
             Json::Bool(flag) => Some(flag.to_string()),
             Json::Null | Json::List(_) | Json::Object(_) => None,
         };
-        Ok(match (&*compiled.rule.reason, value_text) {
+        Ok(match (compiled.rule.reason.as_deref().unwrap_or_default(), value_text) {
             ("FieldValueForbidden", _) => path.forbidden(message),
             ("FieldValueRequired", _) => path.required(&message),
             ("FieldValueDuplicate", value_text) => path.duplicate(value_text.unwrap_or_default()),

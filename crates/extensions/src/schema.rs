@@ -115,6 +115,8 @@ pub struct ValueValidation {
     pub property_count: Bounds,
     /// Required fields.
     pub required: Box<[SmolStr]>,
+    /// True for `additionalProperties: false`.
+    pub forbids_additional_properties: bool,
     /// All of these schemas must match.
     pub all_of: Box<[Schema]>,
     /// At least one of these schemas must match.
@@ -143,12 +145,14 @@ pub struct Rule {
     pub message: String,
     /// An expression that computes the message.
     pub message_expression: String,
-    /// The reason to report if the rule fails; `FieldValueInvalid` if empty.
-    pub reason: String,
+    /// The reason to report if the rule fails; `FieldValueInvalid` if unset.
+    pub reason: Option<String>,
     /// The field path that errors report, relative to the node.
     pub field_path: String,
     /// True if `oldSelf` is a CEL optional, so that the rule also runs when there is no old value.
     pub optional_old_self: bool,
+    /// True if `optionalOldSelf` is set, even to false.
+    pub has_optional_old_self: bool,
 }
 
 impl Schema {
@@ -186,7 +190,7 @@ impl Schema {
             properties: properties.into(),
             additional_properties: additional,
             items,
-            default: json.get("default").cloned().map(Box::new),
+            default: json.get("default").filter(|default| !default.is_null()).cloned().map(Box::new),
             value_validation: ValueValidation::parse(json, patterns).map(Box::new),
             rules,
             has_rules,
@@ -204,6 +208,10 @@ impl Schema {
             AdditionalProperties::Schema(values) => self.property(name).or(Some(values)),
             _ => self.property(name),
         }
+    }
+    /// Returns true for `additionalProperties: false`. Undeclared fields are then rejected instead of pruned.
+    pub fn forbids_additional_properties(&self) -> bool {
+        self.value_validation().is_some_and(|checks| checks.forbids_additional_properties)
     }
     /// Returns the restrictions on the value, if there are any.
     pub fn value_validation(&self) -> Option<&ValueValidation> {
@@ -237,7 +245,7 @@ impl ValueValidation {
         let pattern = text(json, "pattern");
         let checks = Self {
             format: (!format.is_empty()).then(|| format.replace('-', "").into()),
-            enum_values: json.get("enum").and_then(Value::as_array).map(|values| values.clone().into()),
+            enum_values: Some(list(json, "enum")).filter(|values| !values.is_empty()).map(Box::from),
             pattern: (!pattern.is_empty()).then(|| patterns.get(pattern)),
             minimum: number("minimum").map(|bound| (bound, flag(json, "exclusiveMinimum"))),
             maximum: number("maximum").map(|bound| (bound, flag(json, "exclusiveMaximum"))),
@@ -246,10 +254,11 @@ impl ValueValidation {
             item_count: bounds("minItems", "maxItems"),
             property_count: bounds("minProperties", "maxProperties"),
             required: string_list(json, "required"),
+            forbids_additional_properties: json["additionalProperties"] == false,
             all_of: schemas("allOf"),
             any_of: schemas("anyOf"),
             one_of: schemas("oneOf"),
-            not: json.get("not").map(|not| Box::new(schema(not))),
+            not: json.get("not").filter(|not| !not.is_null()).map(|not| Box::new(schema(not))),
         };
         (!checks.is_empty()).then_some(checks)
     }
@@ -264,6 +273,7 @@ impl ValueValidation {
             && self.minimum.is_none()
             && self.maximum.is_none()
             && self.multiple_of.is_none()
+            && !self.forbids_additional_properties
             && self.not.is_none();
         let no_lists =
             self.required.is_empty() && self.all_of.is_empty() && self.any_of.is_empty() && self.one_of.is_empty();
@@ -277,9 +287,10 @@ impl Rule {
             rule: text(json, "rule").into(),
             message: text(json, "message").into(),
             message_expression: text(json, "messageExpression").into(),
-            reason: text(json, "reason").into(),
+            reason: json["reason"].as_str().map(str::to_owned),
             field_path: text(json, "fieldPath").into(),
             optional_old_self: flag(json, "optionalOldSelf"),
+            has_optional_old_self: !json["optionalOldSelf"].is_null(),
         }
     }
 }

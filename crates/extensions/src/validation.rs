@@ -17,6 +17,8 @@ use std::fmt;
 /// Validation stops once an object's errors reach this total size in bytes. Without a limit, every item in a list could
 /// add an error with a long path.
 pub(crate) const MAX_ERROR_BYTES: usize = 1 << 20;
+/// The largest float that counts as an integer: 2⁵³-1.
+const MAX_EXACT_FLOAT: f64 = 9_007_199_254_740_991.0;
 /// Marks an error that prevents the evaluation of the object's CEL rules.
 const BLOCKS_RULES: bool = true;
 /// Marks an error after which the object's CEL rules can still be evaluated.
@@ -98,14 +100,16 @@ pub fn validate(schema: &Schema, value: Json<'_>, old: Option<Json<'_>>, path: &
 
 /// Returns false if the value does not have the type that the schema requires.
 fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) -> bool {
-    let actual_type = value.type_name();
+    // Kubernetes reads an integer that does not fit into 64 signed bits as a float.
+    let actual_type = if matches!(value, Json::Uint(_)) { "number" } else { value.type_name() };
+    let is_integer = match value {
+        Json::Float(float) => float.fract() == 0.0 && float.abs() <= MAX_EXACT_FLOAT,
+        other => matches!(other, Json::Int(_)),
+    };
     let (is_valid, expected) = match schema.ty {
-        _ if schema.int_or_string => (matches!(actual_type, "integer" | "string"), "integer,string"),
+        _ if schema.int_or_string => (is_integer || actual_type == "string", "integer,string"),
         None => return true,
-        Some(Type::Integer) => {
-            let is_whole = matches!(value, Json::Float(float) if float.fract() == 0.0);
-            (is_whole || actual_type == "integer", "integer")
-        }
+        Some(Type::Integer) => (is_integer, "integer"),
         Some(Type::Number) => (matches!(actual_type, "integer" | "number"), "number"),
         // Kubernetes accepts an array for a string with a format that it validates.
         Some(Type::String) if actual_type == "array" => {
@@ -298,6 +302,9 @@ fn check_fields(
     for (name, value) in object.fields() {
         if let Some(schema) = schema.field(name) {
             validate(schema, value, old.and_then(|old| old.get(name)), &path.field(name), out);
+        } else if schema.forbids_additional_properties() && !out.is_full() {
+            let text = format!("{} in body is a forbidden property", path.field(name));
+            out.add(path.invalid(format_args!("{name:?}"), text), ALLOWS_RULES);
         }
     }
 }

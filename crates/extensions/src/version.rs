@@ -139,8 +139,8 @@ impl CustomVersion for Version {
         self.storage_version.is_none()
     }
     fn convert_from_stored(&self, obj: &mut Value) {
+        // Only the storage version's defaults are set on a read.
         self.prune(obj, &mut |_| {});
-        self.set_defaults(obj);
     }
     fn convert_to_stored(&self, obj: &mut Value) {
         if let Some(stored) = &self.storage_version {

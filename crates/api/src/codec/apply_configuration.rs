@@ -11,6 +11,7 @@ use crate::custom::CustomVersion;
 use crate::error::{Reason, Status};
 use crate::kind::{KindDef, ServedVersion};
 use crate::schema::{ANY, SchemaNode};
+use crate::tree;
 use kybern_json::Value;
 use serde::de::DeserializeSeed;
 
@@ -81,12 +82,21 @@ pub fn decode_apply_config(
 /// definition for the object's kind.
 ///
 /// # Errors
-/// Returns Kubernetes' message for values of the wrong type, unknown fields, and list items with duplicate keys.
+/// Returns Kubernetes' message for values of the wrong type, unknown fields, and list items with duplicate keys. In a
+/// built-in kind, null has the wrong type for every field.
 pub fn check_apply_config(
-    config: Value,
+    mut config: Value,
     definition: &str,
     custom: Option<&dyn CustomVersion>,
 ) -> Result<Value, String> {
+    if custom.is_none() {
+        if let Some(path) = find_null(&config) {
+            return Err(format!("{path}: expected a value, got null"));
+        }
+        // Kubernetes decodes the result into the kind's Go type, whatever these fields say.
+        tree::remove(&mut config, "kind");
+        tree::remove(&mut config, "apiVersion");
+    }
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     let result = SchemaSeed { node: &node, findings: &mut findings }.deserialize(&config);
@@ -94,6 +104,18 @@ pub fn check_apply_config(
     prune(custom, &mut config, &mut findings);
     let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_apply_error).collect();
     if problems.is_empty() { Ok(config) } else { Err(describe_problems(&problems)) }
+}
+
+/// Returns the path of the first null.
+fn find_null(value: &Value) -> Option<String> {
+    match value {
+        Value::Null => Some(String::new()),
+        Value::Object(fields) => fields.iter().find_map(|(name, field)| Some(format!(".{name}{}", find_null(field)?))),
+        Value::Array(items) => {
+            items.iter().enumerate().find_map(|(index, item)| Some(format!("[{index}]{}", find_null(item)?)))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.

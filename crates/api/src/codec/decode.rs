@@ -138,8 +138,42 @@ fn decode_with_schema(
     }
     let mut findings = Findings::default();
     let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)?;
+    if custom.is_some() {
+        check_custom_type(&tree, expected)?;
+    }
     prune(custom, &mut tree, &mut findings);
     finish_decoding(tree, findings.problems, expected, validation, |message| decode_error(expected, &message))
+}
+
+/// Checks the `kind` and `apiVersion` in the body of a custom resource. Unlike a built-in kind, it must have both.
+fn check_custom_type(tree: &Value, expected: ExpectedType<'_>) -> Result<(), Status> {
+    if tree::text(tree, "kind").is_empty() {
+        let kind = expected.kind;
+        let text = format!("the object provided is unrecognized (must be of type {kind}): Object 'Kind' is missing");
+        return Err(Status::bad_request(text));
+    }
+    let api_version = tree::text(tree, "apiVersion");
+    match expected.api_version.filter(|expected_version| *expected_version != api_version) {
+        Some(expected_version) => Err(wrong_api_version(api_version, expected_version)),
+        None => check_custom_kind(tree, expected),
+    }
+}
+
+/// Returns 422 if a custom resource names another kind.
+fn check_custom_kind(tree: &Value, expected: ExpectedType<'_>) -> Result<(), Status> {
+    let kind = tree::text(tree, "kind");
+    if kind.is_empty() || kind == expected.kind {
+        return Ok(());
+    }
+    let group = expected.api_version.and_then(|version| version.split_once('/')).map_or("", |(group, _)| group);
+    let message = format!("Invalid value: {kind:?}: must be {}", expected.kind);
+    let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "kind".into() };
+    Err(Status::invalid(group, kind, tree::text(tree, "metadata.name"), vec![cause]))
+}
+
+fn wrong_api_version(actual: &str, expected: &str) -> Status {
+    let text = format!("the API version in the data ({actual}) does not match the expected API version ({expected})");
+    Status::bad_request(text)
 }
 
 /// Parses a body and checks it against the schema.
@@ -200,6 +234,9 @@ pub fn decode_tree(
     }
     let mut tree =
         result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_message)))?;
+    if custom.is_some() {
+        check_custom_kind(&tree, expected)?;
+    }
     prune(custom, &mut tree, &mut findings);
     let mut decoded = finish_decoding(tree, findings.problems, expected, validation, reject)?;
     match unchanged_spec {
@@ -387,10 +424,7 @@ pub(super) fn finish_decoding(
     if let Some(expected_version) =
         expected.api_version.filter(|expected_version| !api_version.is_empty() && api_version != **expected_version)
     {
-        let text = format!(
-            "the API version in the data ({api_version}) does not match the expected API version ({expected_version})"
-        );
-        return Err(Status::bad_request(text));
+        return Err(wrong_api_version(&api_version, expected_version));
     }
     let warnings: Vec<String> = match validation {
         FieldValidation::Ignore => Vec::new(),

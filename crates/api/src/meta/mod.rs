@@ -8,4 +8,4 @@ pub mod time;
 mod validate;
 
 pub(crate) use validate::validate_finalizer_domain;
-pub use validate::{ANNOTATIONS_BYTES_MAX, validate, validate_annotations, validate_labels};
+pub use validate::{ANNOTATIONS_BYTES_MAX, validate, validate_annotations, validate_embedded, validate_labels};

@@ -30,6 +30,20 @@ pub fn validate(def: &KindDef, obj: &Value, old: Option<&Value>, out: &mut Cause
     }
 }
 
+/// Validates the `metadata` of a resource that is embedded in a custom resource. It needs no name and no namespace.
+pub fn validate_embedded(resource: &Value, out: &mut Causes) {
+    let root = Field::root(resource);
+    let meta = root.field("metadata");
+    meta.field("generateName").validate_if_set(|prefix| names::path_segment(&format!("{prefix}a")), out);
+    meta.field("name").validate_if_set(names::path_segment, out);
+    meta.field("namespace").validate_if_set(names::label, out);
+    meta.field("generation").not_negative(out);
+    validate_labels(&meta.field("labels"), out);
+    validate_annotations(&meta.field("annotations"), out);
+    owner_references::validate(&meta.field("ownerReferences"), out);
+    validate_finalizer_names(&meta.field("finalizers"), out);
+}
+
 fn validate_name(def: &KindDef, meta: &Field<'_, '_>, out: &mut Causes) {
     let prefix = meta.field("generateName");
     if prefix.is_set() {
@@ -100,7 +114,7 @@ pub(crate) fn validate_finalizer_domain(finalizer: &Field<'_, '_>, out: &mut Cau
     }
 }
 
-fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
+fn validate_finalizer_names(finalizers: &Field<'_, '_>, out: &mut Causes) {
     let has = |name: &str| finalizers.items().any(|f| f.text() == name);
     for finalizer in finalizers.items() {
         finalizers.with_value(finalizer.value).invalid_each(names::qualified_name(finalizer.text()), out);
@@ -108,6 +122,10 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set", out);
     }
+}
+
+fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
+    validate_finalizer_names(finalizers, out);
     if !def.is_custom() && !GROUPS_WITH_UNQUALIFIED_FINALIZERS.contains(&def.group.as_str()) {
         finalizers.items().for_each(|finalizer| validate_finalizer_domain(&finalizer, out));
     }

@@ -12,6 +12,8 @@ use std::collections::HashSet;
 pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (ty, list_type, map_type) =
         (text(json, "type"), text(json, "x-kubernetes-list-type"), text(json, "x-kubernetes-map-type"));
+    let (has_list_type, has_map_type) =
+        (non_null(json, "x-kubernetes-list-type").is_some(), non_null(json, "x-kubernetes-map-type").is_some());
     let mut report_wrong_type = |expected: &str, field: &str| {
         let message = format!("must be {expected} if {field} is specified");
         let field_path = path.field("type");
@@ -21,17 +23,17 @@ pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Ca
             field_path.invalid(format_args!("{ty:?}"), message)
         });
     };
-    if !map_type.is_empty() && ty != "object" {
+    if has_map_type && ty != "object" {
         report_wrong_type("object", "x-kubernetes-map-type");
     }
-    if !list_type.is_empty() && ty != "array" {
+    if has_list_type && ty != "array" {
         report_wrong_type("array", "x-kubernetes-list-type");
     }
-    if !matches!(map_type, "" | "atomic" | "granular") {
+    if has_map_type && !matches!(map_type, "atomic" | "granular") {
         let field_path = path.field("x-kubernetes-map-type");
         causes.push(field_path.unsupported(format_args!("{map_type:?}"), &[r#""atomic""#, r#""granular""#]));
     }
-    if !matches!(list_type, "" | "atomic" | "set" | "map") {
+    if has_list_type && !matches!(list_type, "atomic" | "set" | "map") {
         let field_path = path.field("x-kubernetes-list-type");
         causes.push(field_path.unsupported(format_args!("{list_type:?}"), &[r#""atomic""#, r#""set""#, r#""map""#]));
     }

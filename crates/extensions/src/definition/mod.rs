@@ -1,7 +1,9 @@
 //! Validates a CustomResourceDefinition ("definition" for short), with the same error messages as Kubernetes.
 
 mod ca_bundle;
+mod combinations;
 mod conversion;
+mod defaults;
 mod list_types;
 pub mod names;
 mod rules;
@@ -11,6 +13,7 @@ mod versions;
 
 pub use strategy::{DEFINITION_STRATEGY, FINALIZER, GROUP, PLURAL};
 
+use crate::embedded::kind_problem;
 use crate::path::Path;
 use crate::ratcheting::ratcheted_causes;
 use kybern_api::error::Cause;
@@ -23,15 +26,27 @@ use std::collections::HashSet;
 /// approved.
 const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
+/// The names that every definition has.
+const NAME_FIELDS: [&str; 4] = ["plural", "singular", "kind", "listKind"];
+
 /// Validates a definition. Errors that the old definition already had are not reported (ratcheting).
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<Cause> {
     let mut causes = ratcheted_causes(new, old, check_except_versions);
     // Versions are ratcheted separately: validating their schemas is slow, and most updates do not change them.
-    causes.extend(ratcheted_causes(&new["spec"]["versions"], old.map(|old| &old["spec"]["versions"]), versions::check));
+    causes.extend(versions::validate(&new["spec"]["versions"], old.map(|old| &old["spec"]["versions"])));
     if let Some(old) = old {
         check_update(new, old, &mut causes);
     }
     causes
+}
+
+/// Validates a write to a definition's status. Errors that the old status already had are not reported.
+fn validate_status(new: &Value, old: Option<&Value>) -> Vec<Cause> {
+    ratcheted_causes(&new["status"], old.map(|old| &old["status"]), |status| {
+        let mut causes = Vec::new();
+        check_names(&status["acceptedNames"], &Path::ROOT.field("status.acceptedNames"), &mut causes);
+        causes
+    })
 }
 
 /// Returns true if the definition has a condition of type `condition` whose status is `True`.
@@ -65,7 +80,10 @@ fn check_except_versions(definition: &Value) -> Vec<Cause> {
                        spec.versions[*].schema instead";
         causes.push(spec_path.field("preserveUnknownFields").invalid("true", message));
     }
-    check_names(&definition["spec"]["names"], &spec_path.field("names"), &mut causes);
+    let (names, names_path) = (&definition["spec"]["names"], spec_path.field("names"));
+    let missing_names = NAME_FIELDS.iter().filter(|field| text(names, field).is_empty());
+    causes.extend(missing_names.map(|field| names_path.field(field).required("")));
+    check_names(names, &names_path, &mut causes);
     conversion::check(definition, &spec_path.field("conversion"), &mut causes);
     check_approval(definition, group, &mut causes);
     check_stored_versions(definition, &mut causes);
@@ -83,21 +101,16 @@ fn check_group(group: &str, path: &Path<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
+/// Validates the names that are set.
 fn check_names(names: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    for field in ["plural", "singular", "kind", "listKind"] {
+    for field in NAME_FIELDS {
         let name = text(names, field);
-        if name.is_empty() {
-            causes.push(path.field(field).required(""));
-            continue;
-        }
-        let allows_mixed_case = matches!(field, "kind" | "listKind");
-        let label = if allows_mixed_case { name.to_lowercase() } else { name.to_owned() };
-        let problems = syntax::label_1035(&label);
-        if !problems.is_empty() {
-            let prefix = if allows_mixed_case { "may have mixed case, but should otherwise match: " } else { "" };
-            let message = format!("{prefix}{}", problems.join(","));
-            causes.push(path.field(field).invalid(format_args!("{name:?}"), message));
-        }
+        let problem = match field {
+            _ if name.is_empty() => None,
+            "kind" | "listKind" => kind_problem(name),
+            _ => Some(syntax::label_1035(name).join(",")).filter(|problem| !problem.is_empty()),
+        };
+        causes.extend(problem.map(|problem| path.field(field).invalid(format_args!("{name:?}"), problem)));
     }
     let (kind, list_kind) = (text(names, "kind"), text(names, "listKind"));
     if !kind.is_empty() && kind == list_kind {
@@ -127,7 +140,7 @@ pub fn approval_annotation(definition: &Value) -> Option<&str> {
 
 /// Returns true if the value of an approval annotation is a URL.
 pub fn is_url(approval: &str) -> bool {
-    approval.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && !rest.is_empty())
+    kybern_cel::Url::parse(approval).is_ok_and(|url| !url.hostname().is_empty())
 }
 
 fn check_approval(definition: &Value, group: &str, causes: &mut Vec<Cause>) {
@@ -269,6 +282,37 @@ mod tests {
         new["spec"]["versions"][0]["name"] = json!("V1");
         let fields: Vec<_> = validate(&new, Some(&old)).into_iter().map(|cause| cause.field).collect();
         assert_eq!(fields, ["spec.versions[0].name"]);
+    }
+
+    #[test]
+    fn errors_of_a_stored_schema_neither_block_new_versions_nor_hide_new_errors() {
+        let mut old = definition();
+        old["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object",
+            "x-kubernetes-validations": [{"rule": "'%d'.format([self.a]) != ''"}],
+            "properties": {"metadata": {"type": "object", "description": "x"},
+                "a": {"type": "string", "pattern": "(?x)a"}}});
+        assert_eq!(validate(&old, None).len(), 2);
+        let with_rule = |rule: &str| {
+            let (mut new, stored) = (old.clone(), &old["spec"]["versions"][0]);
+            let mut added = stored.clone();
+            (added["name"], added["storage"]) = (json!("v2"), json!(false));
+            let rules = &mut added["schema"]["openAPIV3Schema"]["x-kubernetes-validations"];
+            *rules = json!([{"rule": rule}, rules[0].clone()]);
+            new["spec"]["versions"] = json!([added, stored]);
+            validate(&new, Some(&old)).into_iter().map(|cause| cause.field).collect::<Vec<_>>()
+        };
+        assert_eq!(with_rule("self.a != ''"), [""; 0]);
+        let expected = "spec.versions[0].schema.openAPIV3Schema.x-kubernetes-validations[0].rule";
+        assert_eq!(with_rule("self.b != ''"), [expected]);
+    }
+
+    #[test]
+    fn accepted_names_must_be_valid() {
+        let with_names = |names: Value| json!({"status": {"acceptedNames": names}});
+        let (empty, invalid) = (with_names(json!({"plural": "", "kind": ""})), with_names(json!({"plural": "A_B"})));
+        let fields: Vec<_> = validate_status(&invalid, Some(&empty)).into_iter().map(|cause| cause.field).collect();
+        assert_eq!(fields, ["status.acceptedNames.plural"]);
+        assert_eq!(validate_status(&empty, Some(&invalid)), []);
     }
 
     #[test]

@@ -74,6 +74,9 @@ impl RuleChecker<'_> {
         if !schema.has_rules {
             return;
         }
+        // Below a node without a type, rules are validated, but Kubernetes never runs them.
+        let unreachable_rules = if rules.is_none() { Rules::compile(schema, schema.embedded_resource) } else { None };
+        let rules = rules.or(unreachable_rules.as_ref());
         self.check_node_rules(schema, rules, parent, path);
         let cardinality =
             |max_size: Option<u64>| parent.max_cardinality.zip(max_size).map(|(count, max)| count.saturating_mul(max));
@@ -144,13 +147,19 @@ impl RuleChecker<'_> {
             Some(Ok(program)) => self.add_cost("estimated messageExpression cost", program.max_cost(), &field_path),
             None => {}
         }
+        let programs = [("rule", Some(&compiled.program)), ("messageExpression", compiled.message_program.as_ref())];
+        for (field, program) in programs {
+            if let Some(error) = program.and_then(|program| program.as_ref().ok()?.literal_error()) {
+                self.add_invalid(&path.field(field), quoted_rule(), format_args!("compilation failed: {error}"));
+            }
+        }
         if compiled.program.is_err() {
             return;
         }
         if !compiled.uses_old_self() {
-            if compiled.rule.optional_old_self {
+            if compiled.rule.has_optional_old_self {
                 let message = "may not be set if oldSelf is not used in rule";
-                self.add_invalid(&path.field("optionalOldSelf"), "true", message);
+                self.add_invalid(&path.field("optionalOldSelf"), compiled.rule.optional_old_self, message);
             }
         } else if let Some(list_path) = parent.uncorrelated_list {
             let message =
@@ -187,13 +196,15 @@ fn check_rule_fields(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut
         causes.push(path.field("messageExpression").required("messageExpression must be non-empty if specified"));
     }
     let reasons = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
-    if !rule.reason.is_empty() && !reasons.contains(&&*rule.reason) {
-        causes.push(path.field("reason").unsupported(quoted(&rule.reason), &reasons.map(quoted)));
+    if let Some(reason) = rule.reason.as_deref().filter(|reason| !reasons.contains(reason)) {
+        causes.push(path.field("reason").unsupported(quoted(reason), &reasons.map(quoted)));
     }
     if !rule.field_path.is_empty() {
         let field_path = path.field("fieldPath");
         if rule.field_path.trim().is_empty() {
             causes.push(field_path.invalid(quoted(&rule.field_path), "must be non-empty if specified"));
+        } else if has_line_breaks(&rule.field_path) {
+            causes.push(field_path.invalid(quoted(&rule.field_path), "must not contain line breaks"));
         } else if resolve_field_path(schema, &rule.field_path).is_none() {
             causes.push(field_path.invalid(quoted(&rule.field_path), "must be a valid path"));
         }

@@ -1,28 +1,24 @@
 //! Validates the schema in a CustomResourceDefinition: it must be structural, its defaults must be valid, and its CEL
 //! rules must compile and stay within cost limits.
 
+use super::combinations::{check_combinations, check_root_combinations};
+use super::defaults::check_defaults;
 use super::list_types::check_list_type;
 use super::rules::check_rules;
-use crate::normalize::prune;
+use crate::normalize::TYPE_AND_METADATA;
 use crate::path::Path;
 use crate::pattern::PatternCache;
 use crate::rules::Rules;
 use crate::schema::{Schema, Type};
-use crate::validation::{ValidationErrors, validate};
 use kybern_api::error::Cause;
-use kybern_api::json::Json;
-use kybern_api::tree::{flag, list, text};
+use kybern_api::tree::{flag, text};
+use kybern_cel::regex_syntax_problem;
 use kybern_json::Value;
 
 /// Maximum depth of a schema.
 const MAX_DEPTH: usize = 100;
 /// Validation stops after this many errors.
-const MAX_CAUSES: usize = 1_000;
-/// Total cost budget for running CEL rules on all defaults in a schema.
-const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
-
-/// Fields that the root object always has. A schema may declare them only in a restricted form.
-const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
+pub(super) const MAX_CAUSES: usize = 1_000;
 
 /// The only keywords that the root of a schema may use if the resource has a status subresource.
 const ROOT_KEYWORDS: [&str; 22] = [
@@ -50,33 +46,23 @@ const ROOT_KEYWORDS: [&str; 22] = [
     "x-kubernetes-validations",
 ];
 
-const UNSUPPORTED_KEYWORDS: [&str; 6] =
-    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
+const UNSUPPORTED_KEYWORDS: [&str; 7] =
+    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref", "$schema"];
 
-/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the word that completes its error
-/// message ("must be empty", "must be undefined" or "must be false").
-const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
-    ("type", "empty"),
-    ("title", "empty"),
-    ("description", "empty"),
-    ("x-kubernetes-list-map-keys", "empty"),
-    ("x-kubernetes-validations", "empty"),
-    ("additionalProperties", "undefined"),
-    ("default", "undefined"),
-    ("x-kubernetes-list-type", "undefined"),
-    ("x-kubernetes-map-type", "undefined"),
-    ("nullable", "false"),
-    ("x-kubernetes-preserve-unknown-fields", "false"),
-    ("x-kubernetes-embedded-resource", "false"),
-    ("x-kubernetes-int-or-string", "false"),
-];
+/// The state that the schemas of all versions in a definition share.
+#[derive(Default)]
+pub(super) struct SchemaContext {
+    /// The versions often repeat the same regular expressions.
+    pub(super) patterns: PatternCache,
+    /// True for an update. It may keep old errors, so these must not keep defaults and rules from being validated.
+    pub(super) continues_after_errors: bool,
+}
 
-/// Validates the schema of a version. `patterns` is shared between the versions of a definition, which often repeat the
-/// same regular expressions.
+/// Validates the schema of a version.
 pub(super) fn check_schema(
     json: &Value,
     has_status: bool,
-    patterns: &PatternCache,
+    context: &SchemaContext,
     path: &Path<'_>,
     causes: &mut Vec<Cause>,
 ) {
@@ -97,15 +83,18 @@ pub(super) fn check_schema(
     if json["nullable"] == true {
         causes.push(path.field("nullable").forbidden("nullable cannot be true at the root"));
     }
-    SchemaNode { json, level: Level::Root, in_metadata: false, patterns }.check(path, causes);
-    if causes.len() > previous_cause_count {
+    let patterns = &context.patterns;
+    SchemaNode { json, level: Level::Root, in_metadata: false, forbids_default: None, patterns }.check(path, causes);
+    check_root_combinations(json, path, causes);
+    let can_continue = |causes: &[Cause]| context.continues_after_errors || causes.len() == previous_cause_count;
+    if !can_continue(causes) {
         return;
     }
     let schema = Schema::parse_with(json, patterns);
-    let (is_resource, is_root) = (true, true);
+    let is_resource = true;
     let rules = Rules::compile(&schema, is_resource);
-    DefaultsValidator { remaining_cost: DEFAULTS_COST_BUDGET, causes }.check(&schema, rules.as_ref(), is_root, path);
-    if causes.len() == previous_cause_count && schema.has_rules {
+    check_defaults(&schema, rules.as_ref(), path, causes);
+    if can_continue(causes) && schema.has_rules {
         check_rules(&schema, rules.as_ref(), path, causes);
     }
 }
@@ -136,24 +125,19 @@ enum Level {
     Field,
 }
 
-/// Says whether a nested schema may contain the `anyOf` that describes an int-or-string value.
-#[derive(Clone, Copy, PartialEq)]
-enum IntOrStringAnyOf {
-    Allowed,
-    Forbidden,
-}
-
 #[derive(Clone, Copy)]
 struct SchemaNode<'j> {
     json: &'j Value,
     level: Level,
-    /// True inside the root's `apiVersion`, `kind` or `metadata`, where embedded resources are forbidden.
+    /// True inside the `apiVersion`, `kind` or `metadata` of a resource, where embedded resources are forbidden.
     in_metadata: bool,
+    /// If the node must not have a default, the end of the error message, which says where it is.
+    forbids_default: Option<&'j str>,
     patterns: &'j PatternCache,
 }
 
 /// Returns true for values that are equivalent to an absent value.
-fn is_empty(value: &Value) -> bool {
+pub(super) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::String(text) => text.is_empty(),
@@ -166,17 +150,25 @@ pub(super) fn non_null<'j>(json: &'j Value, name: &str) -> Option<&'j Value> {
     json.get(name).filter(|value| !value.is_null())
 }
 
+/// Returns the fields that a schema declares.
+pub(super) fn properties(json: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    json["properties"].as_object().into_iter().flatten()
+}
+
 impl SchemaNode<'_> {
     fn check(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         if causes.len() > MAX_CAUSES {
             return;
         }
         let json = self.json;
-        self.check_unsupported_keywords(path, causes);
+        check_keywords(json, self.patterns, path, causes);
         self.check_type(path, causes);
         self.check_extensions(path, causes);
         check_list_type(json, path, causes);
-        self.check_combinations(path, causes);
+        check_combinations(json, self.patterns, path, causes);
+        if let Some(place) = self.forbids_default.filter(|_| non_null(json, "default").is_some()) {
+            causes.push(path.field("default").forbidden(format_args!("must not be set {place}")));
+        }
         if let Some(items) = non_null(json, "items") {
             SchemaNode { json: items, level: Level::Item, ..self }.check(&path.field("items"), causes);
         }
@@ -185,43 +177,35 @@ impl SchemaNode<'_> {
             if self.level == Level::Root {
                 causes.push(field_path.forbidden("must not be used at the root"));
             }
-            let has_properties = non_null(json, "properties").and_then(Value::as_object).is_some_and(|p| !p.is_empty());
-            if has_properties && *additional != Value::Bool(true) {
-                causes.push(field_path.forbidden("additionalProperties and properties are mutual exclusive"));
-            }
             if additional.is_object() {
-                SchemaNode { json: additional, level: Level::Field, ..self }.check(&field_path, causes);
+                let in_metadata = self.in_metadata.then_some("inside additionalProperties applying to object metadata");
+                let forbids_default = in_metadata.or(self.forbids_default);
+                SchemaNode { json: additional, level: Level::Field, forbids_default, ..self }
+                    .check(&field_path, causes);
             }
         }
         let properties_path = path.field("properties");
-        for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let is_metadata = self.level == Level::Root && TYPE_AND_METADATA.contains(&name.as_str());
-            let field_path = properties_path.key(name);
-            if is_metadata && non_null(property, "default").is_some() {
-                causes.push(field_path.field("default").forbidden(format_args!("must not be set in top-level {name}")));
-            }
-            if name == "metadata" && self.level == Level::Root {
-                check_root_metadata(property, &field_path, causes);
-            }
-            let in_metadata = self.in_metadata || is_metadata;
-            SchemaNode { json: property, level: Level::Field, in_metadata, ..self }.check(&field_path, causes);
+        for (name, property) in properties(json) {
+            self.check_property(name, property, &properties_path.key(name), causes);
         }
     }
 
-    fn check_unsupported_keywords(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
-        for name in UNSUPPORTED_KEYWORDS {
-            if non_null(self.json, name).is_some_and(|value| value != "") {
-                causes.push(path.field(name).forbidden(format_args!("{name} is not supported")));
-            }
+    fn check_property(self, name: &str, property: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+        let node = SchemaNode { json: property, level: Level::Field, ..self };
+        let is_root = self.level == Level::Root;
+        if !TYPE_AND_METADATA.contains(&name) || !is_root && !flag(self.json, "x-kubernetes-embedded-resource") {
+            return node.check(path, causes);
         }
-        if flag(self.json, "uniqueItems") {
-            let message = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-            causes.push(path.field("uniqueItems").forbidden(message));
+        let (ty, expected) = (text(property, "type"), if name == "metadata" { "object" } else { "string" });
+        if ty != expected {
+            causes.push(path.field("type").invalid(format_args!("{ty:?}"), format_args!("must be {expected}")));
         }
-        if self.json["items"].is_array() {
-            causes.push(path.field("items").forbidden("items must be a schema object and not an array"));
+        if is_root && name == "metadata" {
+            check_root_metadata(property, path, causes);
         }
-        check_pattern(self.json, self.patterns, path, causes);
+        let top_level = is_root.then(|| format!("in top-level {name}"));
+        let forbids_default = top_level.as_deref().or(self.forbids_default);
+        SchemaNode { in_metadata: true, forbids_default, ..node }.check(path, causes);
     }
 
     fn check_type(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
@@ -229,10 +213,13 @@ impl SchemaNode<'_> {
         let field_path = path.field("type");
         let may_omit_type =
             flag(json, "x-kubernetes-int-or-string") || flag(json, "x-kubernetes-preserve-unknown-fields");
+        let embedded_message = "must be object if x-kubernetes-embedded-resource is true";
+        let is_embedded = flag(json, "x-kubernetes-embedded-resource");
+        if is_embedded && !matches!(ty, "" | "object") {
+            causes.push(field_path.invalid(format_args!("{ty:?}"), embedded_message));
+        }
         match ty {
-            "" if flag(json, "x-kubernetes-embedded-resource") => {
-                causes.push(field_path.required("must be object if x-kubernetes-embedded-resource is true"));
-            }
+            "" if is_embedded => causes.push(field_path.required(embedded_message)),
             "" if may_omit_type => {}
             "" => causes.push(field_path.required(match self.level {
                 Level::Root => "must not be empty at the root",
@@ -257,9 +244,6 @@ impl SchemaNode<'_> {
     fn check_extensions(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let json = self.json;
         let preserve_keyword = "x-kubernetes-preserve-unknown-fields";
-        if json.get(preserve_keyword) == Some(&Value::Bool(false)) {
-            causes.push(path.field(preserve_keyword).invalid("false", "must be true or undefined"));
-        }
         let embedded_keyword = "x-kubernetes-embedded-resource";
         if flag(json, "x-kubernetes-int-or-string") {
             for name in [preserve_keyword, embedded_keyword] {
@@ -286,176 +270,54 @@ impl SchemaNode<'_> {
             causes.push(path.field("properties").required(message));
         }
     }
-
-    /// Validates `allOf`, `anyOf`, `oneOf` and `not`, which may restrict values but not declare fields.
-    fn check_combinations(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
-        for name in ["allOf", "anyOf", "oneOf"] {
-            let field_path = path.field(name);
-            let schemas = list(self.json, name);
-            if name == "anyOf" && is_int_or_string(schemas) {
-                continue;
-            }
-            for (index, schema) in schemas.iter().enumerate() {
-                let int_or_string =
-                    if name == "allOf" && index == 0 { IntOrStringAnyOf::Allowed } else { IntOrStringAnyOf::Forbidden };
-                self.check_nested_schema(schema, int_or_string, path, &field_path.index(index), causes);
-            }
-        }
-        if let Some(not) = non_null(self.json, "not") {
-            self.check_nested_schema(not, IntOrStringAnyOf::Forbidden, path, &path.field("not"), causes);
-        }
-    }
-
-    /// Validates a schema inside this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this node,
-    /// and `path` is the path of the nested schema.
-    fn check_nested_schema(
-        self,
-        json: &Value,
-        int_or_string: IntOrStringAnyOf,
-        node_path: &Path<'_>,
-        path: &Path<'_>,
-        causes: &mut Vec<Cause>,
-    ) {
-        check_structural(json, path, causes);
-        check_pattern(json, self.patterns, path, causes);
-        let (properties_path, outer_properties_path) = (path.field("properties"), node_path.field("properties"));
-        for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let (field_path, outer_path) = (properties_path.key(name), outer_properties_path.key(name));
-            match self.json.get("properties").and_then(|properties| properties.get(name)) {
-                _ if name == "metadata" => {
-                    causes.push(field_path.forbidden("must not be specified in a nested context"))
-                }
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
-                    property,
-                    IntOrStringAnyOf::Forbidden,
-                    &outer_path,
-                    &field_path,
-                    causes,
-                ),
-                None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
-            }
-        }
-        if let Some(items) = non_null(json, "items") {
-            let (field_path, outer_path) = (path.field("items"), node_path.field("items"));
-            match non_null(self.json, "items") {
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
-                    items,
-                    IntOrStringAnyOf::Forbidden,
-                    &outer_path,
-                    &field_path,
-                    causes,
-                ),
-                None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
-            }
-        }
-        for name in ["allOf", "anyOf", "oneOf"] {
-            let schemas = list(json, name);
-            if name == "anyOf" && int_or_string == IntOrStringAnyOf::Allowed && is_int_or_string(schemas) {
-                continue;
-            }
-            let field_path = path.field(name);
-            for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested_schema(
-                    schema,
-                    IntOrStringAnyOf::Forbidden,
-                    node_path,
-                    &field_path.index(index),
-                    causes,
-                );
-            }
-        }
-        if let Some(not) = non_null(json, "not") {
-            self.check_nested_schema(not, IntOrStringAnyOf::Forbidden, node_path, &path.field("not"), causes);
-        }
-    }
 }
 
-fn check_pattern(json: &Value, patterns: &PatternCache, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let source = text(json, "pattern");
-    if source.is_empty() {
-        return;
+/// Validates the keywords that have the same rules inside and outside `allOf`, `anyOf`, `oneOf` and `not`.
+pub(super) fn check_keywords(json: &Value, patterns: &PatternCache, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    for name in UNSUPPORTED_KEYWORDS {
+        let is_set = |value: &Value| match name {
+            "id" | "$schema" => !is_empty(value),
+            "patternProperties" | "definitions" => value.as_object().is_none_or(|schemas| !schemas.is_empty()),
+            _ => true,
+        };
+        if non_null(json, name).is_some_and(is_set) {
+            causes.push(path.field(name).forbidden(format_args!("{name} is not supported")));
+        }
     }
-    let pattern = patterns.get(source);
-    if let Err(error) = pattern.compiled() {
-        let message = format!("must be a valid regular expression, but isn't: {error}");
-        causes.push(path.field("pattern").invalid(format_args!("{:?}", pattern.source()), message));
+    if flag(json, "uniqueItems") {
+        let message = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        causes.push(path.field("uniqueItems").forbidden(message));
+    }
+    if json["items"].is_array() {
+        causes.push(path.field("items").forbidden("items must be a schema object and not an array"));
+    }
+    if properties(json).next().is_some() && non_null(json, "additionalProperties").is_some_and(|value| *value != true) {
+        let message = "additionalProperties and properties are mutual exclusive";
+        causes.push(path.field("additionalProperties").forbidden(message));
+    }
+    let preserve_keyword = "x-kubernetes-preserve-unknown-fields";
+    if json[preserve_keyword] == false {
+        causes.push(path.field(preserve_keyword).invalid("false", "must be true or undefined"));
+    }
+    let source = text(json, "pattern");
+    if !source.is_empty()
+        && let Some(error) =
+            regex_syntax_problem(source).or_else(|| patterns.get(source).compiled().err().map(str::to_owned))
+    {
+        let message = format!("must be a valid regular expression, but isn't: error parsing regexp: {error}");
+        causes.push(path.field("pattern").invalid(format_args!("{source:?}"), message));
     }
 }
 
 /// Checks that the schema of the root's metadata restricts only `name` and `generateName`.
 fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let properties = non_null(metadata, "properties").and_then(Value::as_object);
-    let has_only_names =
-        properties.is_none_or(|fields| fields.keys().all(|name| name == "name" || name == "generateName"));
-    let allowed_keywords = ["type", "properties", "default", "description"];
-    let has_other_keywords =
-        metadata.as_object().is_some_and(|fields| fields.keys().any(|name| !allowed_keywords.contains(&name.as_str())));
-    if !has_only_names || has_other_keywords {
+    let has_only_names = properties(metadata).all(|(name, _)| name == "name" || name == "generateName");
+    let allowed_keywords = ["type", "properties", "default", "example", "externalDocs"];
+    let mut keywords = metadata.as_object().into_iter().flatten().filter(|(_, value)| !is_empty(value));
+    if !has_only_names || keywords.any(|(name, _)| !allowed_keywords.contains(&name.as_str())) {
         let message =
             "must not specify anything other than name and generateName, but metadata is implicitly specified";
         causes.push(path.forbidden(message));
-    }
-}
-
-/// Reports keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`.
-fn check_structural(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    for (name, expected) in FORBIDDEN_IN_COMBINATIONS {
-        if non_null(json, name).is_some_and(|value| expected == "undefined" || !is_empty(value)) {
-            causes.push(path.field(name).forbidden(format_args!("must be {expected} to be structural")));
-        }
-    }
-}
-
-/// Recognises `anyOf: [{type: integer}, {type: string}]`, which is allowed for int-or-string values.
-fn is_int_or_string(schemas: &[Value]) -> bool {
-    let only_type = |schema: &Value, ty: &str| *schema == kybern_json::json!({"type": ty});
-    matches!(schemas, [a, b] if only_type(a, "integer") && only_type(b, "string"))
-}
-
-/// Validates each default against its own schema.
-struct DefaultsValidator<'c> {
-    /// Remaining cost budget for CEL rules.
-    remaining_cost: u64,
-    causes: &'c mut Vec<Cause>,
-}
-
-impl DefaultsValidator<'_> {
-    fn check(&mut self, schema: &Schema, rules: Option<&Rules>, is_root: bool, path: &Path<'_>) {
-        if let Some(default) = schema.default.as_deref() {
-            self.check_default(schema, rules, default, &path.field("default"));
-        }
-        let child_is_root = false;
-        // Kubernetes does not validate defaults below `additionalProperties`.
-        if let Some(items) = &schema.items {
-            self.check(items, rules.and_then(Rules::element), child_is_root, &path.field("items"));
-        }
-        let properties_path = path.field("properties");
-        for (name, property) in &schema.properties {
-            if !is_root || !TYPE_AND_METADATA.contains(&name.as_str()) {
-                let property_rules = rules.and_then(|rules| rules.property(name));
-                self.check(property, property_rules, child_is_root, &properties_path.key(name));
-            }
-        }
-    }
-
-    fn check_default(&mut self, schema: &Schema, rules: Option<&Rules>, default: &Value, path: &Path<'_>) {
-        let mut pruned = default.clone();
-        prune(schema, &mut pruned, schema.embedded_resource, &mut |_| {});
-        if pruned != *default {
-            self.causes.push(path.invalid(default, "must not have unknown fields"));
-        }
-        let mut errors = ValidationErrors::default();
-        validate(schema, Json::from(default), None, path, &mut errors);
-        let is_valid = errors.causes.is_empty();
-        self.causes.extend(errors.causes);
-        let Some(rules) = rules.filter(|_| is_valid && self.remaining_cost > 0) else { return };
-        // The default must pass the rules both on create and on an update that leaves it unchanged.
-        for old in [None, Some(Json::from(default))] {
-            let causes = rules.evaluate_with_budget(Json::from(default), old, path, &mut self.remaining_cost).causes;
-            if !causes.is_empty() {
-                return self.causes.extend(causes);
-            }
-        }
     }
 }
 
@@ -466,7 +328,7 @@ mod tests {
 
     fn error_messages(schema: &Value) -> Vec<String> {
         let mut causes = Vec::new();
-        check_schema(schema, false, &PatternCache::default(), &Path::ROOT.field("s"), &mut causes);
+        check_schema(schema, false, &SchemaContext::default(), &Path::ROOT.field("s"), &mut causes);
         causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
 
@@ -505,9 +367,9 @@ mod tests {
     fn each_distinct_pattern_is_compiled_once() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "string"},
             "b": {"type": "string", "pattern": "^b+$"}, "c": {"type": "string", "pattern": "^b+$"}}});
-        let (patterns, mut causes) = (PatternCache::default(), Vec::new());
-        check_schema(&schema, false, &patterns, &Path::ROOT, &mut causes);
-        assert_eq!((causes, patterns.sources()), (Vec::new(), vec!["^b+$".into()]));
+        let (context, mut causes) = (SchemaContext::default(), Vec::new());
+        check_schema(&schema, false, &context, &Path::ROOT, &mut causes);
+        assert_eq!((causes, context.patterns.sources()), (Vec::new(), vec!["^b+$".into()]));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The strategy for CustomResourceDefinitions: how the API server defaults, prepares and validates them.
 
 use super::names::set_condition;
-use super::validate;
+use super::{validate, validate_status};
 use crate::formats;
 use crate::stored_version::keep_first_storage_version;
 use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, Strategy};
@@ -59,9 +59,7 @@ impl Strategy for DefinitionStrategy {
     }
 
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
-        if ctx.subresource != "status" {
-            causes.extend(validate(obj, old));
-        }
+        causes.extend(if ctx.subresource == "status" { validate_status(obj, old) } else { validate(obj, old) });
     }
 
     fn warnings(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
@@ -114,11 +112,14 @@ fn collect_format_warnings(schema: &Value, warnings: &mut Vec<String>) {
     if !format.is_empty() && !formats::is_known(ty, format) {
         warnings.push(format!("unrecognized format {format:?}"));
     }
+    for combined in ["allOf", "anyOf", "oneOf"].iter().flat_map(|name| list(schema, name)) {
+        collect_format_warnings(combined, warnings);
+    }
     let Some(schema) = schema.as_object() else { return };
     if let Some(Value::Object(fields)) = schema.get("properties") {
         fields.values().for_each(|field| collect_format_warnings(field, warnings));
     }
-    for inner in ["items", "additionalProperties"].iter().filter_map(|name| schema.get(name)) {
+    for inner in ["items", "additionalProperties", "not"].iter().filter_map(|name| schema.get(name)) {
         collect_format_warnings(inner, warnings);
     }
 }

@@ -1,8 +1,8 @@
 //! Validates the versions in a CustomResourceDefinition: their schemas, subresources, columns and selectable fields.
 
-use super::schema::check_schema;
+use super::schema::{SchemaContext, check_schema};
 use crate::path::Path;
-use crate::pattern::PatternCache;
+use crate::ratcheting::{ratcheted_causes_by, without_indexes};
 use crate::schema::{Schema, Type};
 use kybern_api::error::Cause;
 use kybern_api::meta::names as syntax;
@@ -14,8 +14,18 @@ const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string
 const COLUMN_FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 const MAX_SELECTABLE_FIELDS: u64 = 8;
 
-/// Validates the versions of a definition.
-pub(super) fn check(versions: &Value) -> Vec<Cause> {
+/// Validates the versions of a definition. On an update, errors that `old` has too are not reported.
+pub(super) fn validate(versions: &Value, old: Option<&Value>) -> Vec<Cause> {
+    let context = SchemaContext { continues_after_errors: old.is_some(), ..SchemaContext::default() };
+    // The path of a schema changes when versions are added or reordered.
+    let field_key = |path: &str| match path.split_once(".openAPIV3Schema") {
+        Some((_, in_schema)) if !in_schema.is_empty() => without_indexes(in_schema),
+        _ => path.to_owned(),
+    };
+    ratcheted_causes_by(versions, old, |versions| check(versions, &context), field_key)
+}
+
+fn check(versions: &Value, context: &SchemaContext) -> Vec<Cause> {
     let mut causes = Vec::new();
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
     let spec_path = Path::ROOT.field("spec");
@@ -39,29 +49,34 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
         causes.push(path.invalid(names_value(), "must have exactly one version marked as storage version"));
     }
-    check_version_fields(versions, &spec_path, &mut causes);
+    check_version_fields(versions, context, &spec_path, &mut causes);
     causes
 }
 
 /// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
 /// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API
 /// had that field.
-fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_version_fields(versions: &[Value], context: &SchemaContext, spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
     // The two values are the field to validate and the version that contains it.
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
-    let patterns = PatternCache::default();
-    let check_with_patterns = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
-        check_version_schema(part, version, &patterns, path, causes);
+    let is_same_in_all = |field: &str| versions.iter().all(|version| version.get(field) == versions[0].get(field));
+    let has_one_schema = is_same_in_all("schema");
+    let check_version_schema = |validation: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
+        let Some(schema) = validation.get("openAPIV3Schema").filter(|schema| schema.is_object()) else { return };
+        let users = if has_one_schema { versions } else { std::slice::from_ref(version) };
+        let has_status = users.iter().any(|version| !version["subresources"]["status"].is_null());
+        check_schema(schema, has_status, context, &path.field("openAPIV3Schema"), causes);
     };
     let parts: [(&str, &str, Check<'_>); 4] = [
-        ("schema", "validation", &check_with_patterns),
+        ("schema", "validation", &check_version_schema),
         ("subresources", "subresources", &check_subresources),
         ("additionalPrinterColumns", "additionalPrinterColumns", &check_columns),
         ("selectableFields", "selectableFields", &check_selectable_fields),
     ];
     let versions_path = spec_path.field("versions");
     for (field, top_level_field, check) in parts {
-        let all_equal = versions.iter().all(|version| version.get(field) == versions[0].get(field));
+        // Selectable fields must exist in every schema.
+        let all_equal = is_same_in_all(field) && (has_one_schema || field != "selectableFields");
         for (index, version) in versions.iter().enumerate() {
             let Some(part) = version.get(field).filter(|part| !part.is_null()) else { continue };
             if all_equal {
@@ -86,23 +101,10 @@ fn check_deprecation(version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) 
     if warning.is_empty() {
         reject("must not be an empty string");
     }
-    if let Some(index) = warning.find(char::is_control) {
+    if let Some(index) = warning.find(|c: char| c.is_control() || c.is_whitespace() && c != ' ') {
         reject(&format!(
             "must only contain printable UTF-8 characters; non-printable character found at index {index}"
         ));
-    }
-}
-
-fn check_version_schema(
-    validation: &Value,
-    version: &Value,
-    patterns: &PatternCache,
-    path: &Path<'_>,
-    causes: &mut Vec<Cause>,
-) {
-    if let Some(schema) = validation.get("openAPIV3Schema").filter(|schema| schema.is_object()) {
-        let has_status = version.pointer("/subresources/status").is_some_and(|status| !status.is_null());
-        check_schema(schema, has_status, patterns, &path.field("openAPIV3Schema"), causes);
     }
 }
 
@@ -168,7 +170,7 @@ fn check_selectable_fields(fields: &Value, version: &Value, path: &Path<'_>, cau
             causes.push(path.invalid(quoted, "is an invalid path: does not refer to a valid field"));
             continue;
         };
-        if json_path.starts_with(".metadata") {
+        if json_path.split('.').nth(1) == Some("metadata") {
             causes.push(path.invalid(&quoted, "must not point to fields in metadata"));
         }
         if !matches!(field_schema.ty, Some(Type::String | Type::Boolean | Type::Integer)) {
@@ -187,5 +189,6 @@ fn check_selectable_fields(fields: &Value, version: &Value, path: &Path<'_>, cau
 
 /// Returns the schema at a path such as `.spec.name`.
 fn find_by_path<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
-    path.strip_prefix('.')?.split('.').try_fold(schema, Schema::field)
+    let path = path.strip_prefix('.').filter(|path| !path.contains('['))?;
+    path.split('.').try_fold(schema, Schema::field)
 }

@@ -40,6 +40,7 @@ impl MatchConditions {
     /// # Errors
     /// If a condition cannot be evaluated and no other condition is false.
     pub fn all_match<'a>(&'a self, inputs: &ExpressionInputs<'a>) -> Result<bool, String> {
+        let inputs = inputs.for_match_conditions();
         inputs.set_budget(COST_BUDGET);
         let mut error = None;
         for condition in &self.0 {
@@ -98,12 +99,13 @@ mod tests {
             let attributes = AccessAttributes { resource: "pods".into(), ..AccessAttributes::default() };
             let conditions = MatchConditions::parse(&conditions, false);
             conditions.all_match(&ExpressionInputs::new(
-                [&object, &null, &request, &null, &null],
+                [&object, &null, &request, &null, &object],
                 &AllowGetPods,
                 &attributes,
             ))
         };
         assert_eq!(evaluate(&[]), Ok(true));
+        assert_eq!(evaluate(&["namespaceObject == null"]), Ok(true));
         assert_eq!(evaluate(&["object.metadata.name == 'a'", "oldObject == null"]), Ok(true));
         assert_eq!(evaluate(&["object.none == 1", "request.operation == 'DELETE'"]), Ok(false));
         assert_eq!(evaluate(&["authorizer.requestResource.check('get').allowed()"]), Ok(true));
@@ -127,6 +129,7 @@ mod tests {
             ("object.a", r#"c[0].expression: Invalid value: "object.a": must evaluate to bool but got dyn"#),
             ("params.a == 1", "undeclared reference to 'params'"),
             ("request.none == 1", "undefined field 'none'"),
+            ("'%d'.format([request.name]) == ''", "decimal clause can only be used on integers, was given string"),
             (" ", "c[0].expression: Required value"),
         ];
         for (expression, expected) in cases {

@@ -2,7 +2,7 @@
 
 use super::{ANY_TYPE, Expression, types};
 use kybern_api::json::Json;
-use kybern_api::tree::text;
+use kybern_api::tree::{NULL, text};
 use kybern_cel::authorizer::{AUTHORIZER, AccessAttributes, Authorizer, AuthorizerValue, RESOURCE_CHECK};
 use kybern_cel::expression::MAX_COST;
 use kybern_cel::value::Value;
@@ -96,6 +96,12 @@ impl<'a> ExpressionInputs<'a> {
             variable_values: Vec::new(),
             remaining_budget: Cell::new(Some(0)),
         }
+    }
+
+    /// Returns the inputs for match conditions, in which `namespaceObject` is null.
+    pub(super) fn for_match_conditions(&self) -> Self {
+        let [object, old_object, request, params, _] = self.documents;
+        Self::new([object, old_object, request, params, &NULL], self.authorizer, self.request_resource)
     }
 
     pub(crate) fn with_variables(self, variables: &'a [Expression]) -> Self {

@@ -13,6 +13,7 @@ pub(crate) use kybern_cel::expression::{ANY_TYPE, BOOL, ResultTypes, STRING, STR
 
 use crate::path::Path;
 use kybern_api::error::Cause;
+use kybern_cel::Program;
 
 /// The result type of an apply configuration expression: an object to merge into the request's object.
 pub(crate) const APPLY_CONFIGURATION: ResultTypes = (&["Object"], "Object");
@@ -30,5 +31,7 @@ pub(crate) fn check_expression(
         causes.push(path.required(missing_message));
     } else if let Err(error) = &expression.program {
         causes.push(path.invalid(format_args!("{:?}", expression.source), error));
+    } else if let Some(error) = expression.program.as_ref().ok().and_then(Program::literal_error) {
+        causes.push(path.invalid(format_args!("{:?}", expression.source), format_args!("compilation failed: {error}")));
     }
 }

@@ -65,6 +65,6 @@ impl Policy {
     /// # Errors
     /// If a condition cannot be evaluated and no other condition is false.
     pub fn meets_conditions<'a>(&'a self, inputs: ExpressionInputs<'a>) -> Result<bool, String> {
-        self.match_conditions.all_match(&inputs.with_variables(&self.variables))
+        self.match_conditions.all_match(&inputs)
     }
 }

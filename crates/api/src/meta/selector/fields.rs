@@ -117,7 +117,8 @@ fn resolve_field(def: &KindDef, field: &str) -> Result<MetadataField, String> {
         "metadata.namespace" if def.namespaced() || has_only_default_fields => return Ok(MetadataField::Namespace),
         _ => {}
     }
-    let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
+    let is_field =
+        |s: &crate::kind::SelectableField| !field.is_empty() && (s.path == field || s.alias.as_deref() == Some(field));
     def.selectable_fields.iter().position(is_field).map(MetadataField::Selectable).ok_or_else(|| {
         if has_only_default_fields {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
