@@ -204,10 +204,11 @@ fn aggregated_version(kinds: &[&KindDef], group: &str, version: &str) -> Value {
 }
 
 fn aggregated_resource(def: &KindDef, served: &ServedVersion) -> Value {
+    // For a built-in kind and its subresources, group and version are empty if they match the path.
+    let (own_group, own_version) = if def.is_custom() { (&*def.group, &*served.version) } else { ("", "") };
     let mut body = json!({
         "resource": def.plural,
-        // Here and in the subresources below, group and version are empty if they match the path.
-        "responseKind": {"group": "", "version": "", "kind": def.kind},
+        "responseKind": {"group": own_group, "version": own_version, "kind": def.kind},
         "scope": if def.namespaced() { "Namespaced" } else { "Cluster" },
         "singularResource": def.singular,
         "verbs": verbs(def),
@@ -217,8 +218,11 @@ fn aggregated_resource(def: &KindDef, served: &ServedVersion) -> Value {
         .subresources
         .iter()
         .map(|sub| {
-            let (group, version) =
-                if has_other_group_version(def, served, sub) { (&*sub.group, &*sub.version) } else { ("", "") };
+            let (group, version) = if has_other_group_version(def, served, sub) {
+                (&*sub.group, &*sub.version)
+            } else {
+                (own_group, own_version)
+            };
             json!({
                 "subresource": sub.name,
                 "responseKind": {"group": group, "version": version, "kind": sub.kind},

@@ -336,7 +336,9 @@ fn v3_tree(kinds: &[&KindDef], paths: Paths, custom: Map) -> Value {
         &built_in_versions(kinds),
         custom,
     );
-    tree["components"]["schemas"] = definitions.into();
+    if !definitions.is_empty() {
+        tree["components"]["schemas"] = definitions.into();
+    }
     tree
 }
 

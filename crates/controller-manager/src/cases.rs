@@ -147,7 +147,6 @@ fn controllers(
         peer_ports: tokio::sync::watch::channel(vec![2390]).1,
         ca_pem: "CA".into(),
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
-        custom_kinds: tokio::sync::watch::channel(Arc::default()).1,
     };
     all_definitions(settings, &Autoscaler::new(Arc::new(FakeMetrics(metrics.clone()))), kinds)
 }

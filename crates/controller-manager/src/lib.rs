@@ -175,7 +175,6 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         peer_ports: config.peer_ports.clone(),
         ca_pem: config.ca_pem,
         signer: config.signer,
-        custom_kinds: config.custom_kinds.clone(),
     };
     for def in base_definitions(settings).into_iter().filter(|def| !config.disabled.contains(&def.name)) {
         let (runtime, peer_ports, cancel) = (runtime.clone(), config.peer_ports.clone(), cancel.clone());
@@ -299,7 +298,6 @@ pub fn definitions() -> Vec<ControllerDef> {
         peer_ports: watch::channel(Vec::new()).1,
         ca_pem: String::new(),
         signer: Arc::new(NoSigner),
-        custom_kinds: watch::channel(Arc::default()).1,
     };
     all_definitions(settings, &Autoscaler::new(Arc::new(metrics::NoMetrics)), &ServedKinds::default())
 }

@@ -667,6 +667,27 @@ async fn a_volume_is_provisioned_for_a_claim_and_later_removed_by_the_node() {
 }
 
 #[tokio::test]
+async fn validating_admission_policies_are_type_checked_against_every_version_of_a_definition() {
+    let cluster = Cluster::start().await;
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["v2"], "resources": ["foos"], "operations": ["*"]});
+    let validations = json!([{"expression": "object.size > '1'"}]);
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": validations});
+    cluster.create_cluster_scoped::<ValidatingAdmissionPolicy>(json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    let is_checked = |s: &Store| value_at(s, "", "p", "/status/observedGeneration") == 1;
+    cluster.wait_until::<ValidatingAdmissionPolicy>("it is checked without the definition", is_checked).await;
+    let mut foos = definition("foos", "Foo");
+    let schema = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
+    let v2 = json!({"name": "v2", "served": true, "storage": false, "schema": {"openAPIV3Schema": schema}});
+    foos["spec"]["versions"].as_array_mut().expect("versions").push(v2);
+    cluster.create_cluster_scoped::<CustomResourceDefinition>(foos).await;
+    let has_warning = |s: &Store| {
+        let warning = value_at(s, "", "p", "/status/typeChecking/expressionWarnings/0/warning");
+        warning.as_str().is_some_and(|text| text.contains("'_>_' applied to '(int, string)'"))
+    };
+    cluster.wait_until::<ValidatingAdmissionPolicy>("a warning", has_warning).await;
+}
+
+#[tokio::test]
 async fn validating_admission_policies_are_type_checked_against_schemas() {
     let cluster = Cluster::start().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["*"]});

@@ -1,7 +1,7 @@
 //! Builds schema definitions as OpenAPI objects.
 
 use super::common::{OBJECT_META, SpecVersion};
-use super::descriptions::Descriptions;
+use super::descriptions::{self, Descriptions};
 use super::values::FieldValues;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::kinds::metrics;
@@ -14,6 +14,7 @@ const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 const TIME: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Time";
 const MICRO_TIME: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.MicroTime";
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
+const SELECTABLE_FIELDS: &str = "x-kubernetes-selectable-fields";
 /// Kinds that exist in every group version.
 const SHARED_KINDS: [&str; 2] =
     ["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent"];
@@ -62,29 +63,64 @@ pub(super) fn collect_with_references(
 pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map {
     let served = &def.served[0];
     let schema = served.custom.as_ref().map(|custom| custom.openapi(spec_version == SpecVersion::V3));
-    let reference_to = |name: &str| {
-        let reference = spec_version.reference(name);
-        if spec_version == SpecVersion::V3 { json!({"allOf": [reference]}) } else { reference }
-    };
-    let list = json!({
+    let mut schema = schema.unwrap_or_else(|| json!({"type": "object"}));
+    let is_list = false;
+    describe_resource_fields(&mut schema, is_list);
+    describe_embedded_resources(&mut schema);
+    let list_metadata = spec_version.reference(LIST_META);
+    let mut list = json!({
         "type": "object",
         "description": format!("{} is a list of {}", def.list_kind, def.kind),
         "required": ["items"],
         "properties": {
-            "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": reference_to(LIST_META),
-            "items": {"type": "array", "items": reference_to(&served.schema), "description": "The objects."},
+            "apiVersion": {"type": "string"},
+            "kind": {"type": "string"},
+            "metadata": if spec_version == SpecVersion::V3 { json!({"allOf": [list_metadata]}) } else { list_metadata },
+            "items": {
+                "type": "array",
+                "items": spec_version.reference(&served.schema),
+                "description": format!("List of {}.", def.plural),
+            },
         },
     });
+    let is_list = true;
+    describe_resource_fields(&mut list, is_list);
+    if let Some(fields) = schema.get(SELECTABLE_FIELDS) {
+        list[SELECTABLE_FIELDS] = fields.clone();
+    }
     let with_kind = |mut body: Value, kind: &str| {
         body["x-kubernetes-group-version-kind"] =
             json!([{"group": def.group, "version": served.version, "kind": kind}]);
         body
     };
-    let schema = schema.unwrap_or_else(|| json!({"type": "object"}));
     Map::from_iter([
         (served.schema.to_string(), with_kind(schema, &def.kind)),
         (list_definition_name(def, served), with_kind(list, &def.list_kind)),
     ])
+}
+
+/// Describes `apiVersion`, `kind` and `metadata` as in the built-in kinds, if the schema has these fields.
+fn describe_resource_fields(schema: &mut Value, is_list: bool) {
+    let Some(properties) = schema.get_mut("properties") else { return };
+    for (name, text) in descriptions::of_resource_fields(is_list) {
+        if let Some(field) = properties.get_mut(name) {
+            set_description(field, Some(text));
+        }
+    }
+}
+
+fn describe_embedded_resources(schema: &mut Value) {
+    if schema["x-kubernetes-embedded-resource"] == true {
+        let is_list = false;
+        describe_resource_fields(schema, is_list);
+    }
+    for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
+        match (keyword.as_str(), value) {
+            ("properties", Value::Object(fields)) => fields.values_mut().for_each(describe_embedded_resources),
+            ("items" | "additionalProperties", inner) => describe_embedded_resources(inner),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the definition name for a kind's list type.

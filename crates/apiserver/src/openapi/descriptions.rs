@@ -53,6 +53,22 @@ type FieldId = (SmolStr, SmolStr);
 const SCALE_FIELDS: [(&str, &str); 2] =
     [("io.k8s.api.autoscaling.v1.ScaleSpec", "replicas"), ("io.k8s.api.autoscaling.v1.ScaleStatus", "replicas")];
 
+/// The fields of built-in kinds whose descriptions custom resources share: `apiVersion`, `kind`, the `metadata` of an
+/// object, and that of a list.
+const RESOURCE_FIELDS: [(&str, &str); 4] = [
+    ("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "apiVersion"),
+    ("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "kind"),
+    ("io.k8s.api.core.v1.Pod", "metadata"),
+    ("io.k8s.List", "metadata"),
+];
+
+/// Returns the names and descriptions of the fields that every object has or, with `is_list`, that every list has.
+pub(super) fn of_resource_fields(is_list: bool) -> [(&'static str, &'static str); 3] {
+    let [api_version, kind, metadata, list_metadata] = RESOURCE_FIELDS;
+    [api_version, kind, if is_list { list_metadata } else { metadata }]
+        .map(|(definition, field)| (field, cached_description(&(definition.into(), field.into()))))
+}
+
 /// Returns the description of one of a kind's table columns.
 pub fn of_column<'a>(def: &KindDef, help: &'a ColumnDescription) -> &'a str {
     match help {
@@ -87,25 +103,29 @@ fn find_field(def: &KindDef, path: &str) -> Option<FieldId> {
     definition.field(field).map(|field| (definition.name.clone(), field.name.clone()))
 }
 
-/// Returns the description of a field that a table column shows. Only these descriptions stay in memory uncompressed.
+/// Returns the description of a field that a table column shows, or that custom resources share. Only these
+/// descriptions stay in memory uncompressed.
 fn cached_description(field: &FieldId) -> &'static str {
-    static COLUMN_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
+    static CACHED_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
         let column_fields = |def: &'static KindDef| {
             def.columns.iter().filter_map(|column| match &column.description {
                 ColumnDescription::Field(path) => find_field(def, path),
                 ColumnDescription::Text(_) => None,
             })
         };
-        let scale_fields = SCALE_FIELDS.map(|(definition, field)| (definition.into(), field.into()));
+        let other_fields = SCALE_FIELDS
+            .into_iter()
+            .chain(RESOURCE_FIELDS)
+            .map(|(definition, field)| (definition.into(), field.into()));
         let descriptions = Descriptions::unpack();
         let texts = descriptions.by_definition();
         let text = |(definition, field): FieldId| {
             let text = texts.get(definition.as_str())?.get(field.as_str())?.as_str().into();
             Some(((definition, field), text))
         };
-        kinds::table().iter().flat_map(column_fields).chain(scale_fields).filter_map(text).collect()
+        kinds::table().iter().flat_map(column_fields).chain(other_fields).filter_map(text).collect()
     });
-    COLUMN_FIELDS.get(field).map_or("", |text| text)
+    CACHED_FIELDS.get(field).map_or("", |text| text)
 }
 
 #[cfg(test)]

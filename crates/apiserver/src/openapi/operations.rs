@@ -220,7 +220,12 @@ impl KindVersion<'_> {
                 query: if sub.name == "log" { subresource_parameters("log") } else { action.query },
                 body: if action.verb == "patch" { base.body } else { base.body.and(definition.clone()) },
                 response: definition.clone(),
-                kind: [sub.group.as_str(), version, &sub.kind].map(str::to_owned),
+                // All paths of a custom resource name its own kind, even `scale`.
+                kind: if base.is_custom {
+                    base.kind
+                } else {
+                    [sub.group.as_str(), version, &sub.kind].map(str::to_owned)
+                },
                 ..base
             }
         };

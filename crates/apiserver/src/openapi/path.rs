@@ -58,6 +58,7 @@ impl Operation {
                 let allowed = |patch: &PatchType| !self.is_custom || *patch != PatchType::Strategic;
                 CONTENT_TYPES.iter().filter(|(_, patch)| allowed(patch)).map(|(media, _)| *media).collect()
             }
+            _ if self.is_custom => vec![JSON, "application/yaml"],
             _ => vec!["*/*"],
         }
     }
@@ -159,7 +160,10 @@ fn render_operation(operation: &Operation, spec_version: SpecVersion) -> Value {
             ("content", content(operation.produces(), &schema))
         }
     };
-    body["parameters"] = parameters.into();
+    // Go's types drop an empty list when they encode a document, so it would not survive a round trip.
+    if !parameters.is_empty() {
+        body["parameters"] = parameters.into();
+    }
     let mut responses = Map::from_iter([("401".to_owned(), json!({"description": "Unauthorized"}))]);
     for code in operation.success_codes {
         let text = match *code {

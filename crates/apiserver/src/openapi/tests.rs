@@ -20,9 +20,13 @@ fn openapi() -> OpenApi {
 fn custom_served_kind(plural: &str, crd_identity: &str) -> ServedKind {
     let kind = plural.trim_end_matches('s');
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
+        "pods": {"type": "array", "items": {"type": "object", "x-kubernetes-embedded-resource": true, "required": [],
+            "properties": {"spec": {"type": "object", "properties": {}, "enum": []}}}},
         "size": {"type": "integer", "description": format!("The size of a {kind}.")}}}}});
     let definition = json!({"spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": kind, "listKind": format!("Many{kind}")},
-        "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
+        "versions": [{"name": "v1", "served": true, "storage": true, "selectableFields": [{"jsonPath": ".spec.size"}],
+            "subresources": {"status": {},
+                "scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
             "schema": {"openAPIV3Schema": schema}}]},
         "status": {"conditions": [{"type": "Established", "status": "True"}]}});
     let kind = kybern_extensions::kind::custom_kind(&definition.to_string().into()).unwrap().unwrap();
@@ -251,6 +255,50 @@ fn a_custom_resource_is_in_all_documents() {
     entry(&field_payload(&protobuf, 8), 2, "/apis/example.com/v1/foos/{name}");
     let spec = entry(&field_payload(&entry(&field_payload(&protobuf, 9), 1, "com.example.v1.bar"), 25), 1, "spec");
     assert_eq!(field_payload(&field_payload(&spec, 22), 1), b"object");
+}
+
+#[test]
+fn a_custom_resource_is_described_as_in_kubernetes() {
+    let openapi = OpenApi::new(built_in_kinds().chain([custom_served_kind("foos", "1")]).collect(), Arc::default());
+    let (v2, v3) = (json_of(&openapi.v2(AS_JSON)), json_of(&openapi.v3("apis/example.com/v1").unwrap()));
+    for (document, definitions) in [(&v2, &v2["definitions"]), (&v3, &v3["components"]["schemas"])] {
+        let (object, list) = (&definitions["com.example.v1.foo"], &definitions["com.example.v1.Manyfoo"]);
+        let embedded = &object["properties"]["spec"]["properties"]["pods"]["items"];
+        for (schema, metadata) in [(object, "object's"), (embedded, "object's"), (list, "list")] {
+            let description = |field: &str| schema["properties"][field]["description"].as_str().unwrap_or_default();
+            assert!(description("apiVersion").starts_with("APIVersion defines"), "{schema}");
+            assert!(description("kind").starts_with("Kind is a string"), "{schema}");
+            assert!(description("metadata").starts_with(&format!("Standard {metadata} metadata")), "{schema}");
+        }
+        for schema in [object, list] {
+            assert_eq!(schema["x-kubernetes-selectable-fields"], json!([{"fieldPath": "spec.size"}]));
+        }
+        let scale = &document["paths"]["/apis/example.com/v1/foos/{name}/scale"]["put"];
+        assert_eq!(scale["x-kubernetes-group-version-kind"]["kind"], "foo");
+    }
+    let consumes = &v2["paths"]["/apis/example.com/v1/foos"]["post"]["consumes"];
+    assert_eq!(*consumes, json!(["application/json", "application/yaml"]));
+}
+
+/// Go's types drop empty lists and maps when they encode a document, and clients expect it to survive a round trip.
+#[test]
+fn v3_documents_have_no_empty_lists_or_maps() {
+    fn check(path: &str, value: &Value) {
+        let is_empty = value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
+        assert!(!is_empty && !value.is_null(), "{path}");
+        value.as_array().into_iter().flatten().for_each(|item| check(path, item));
+        for (key, field) in value.as_object().into_iter().flatten() {
+            // These are kept: any default, the scopes of a security requirement, and a schema that allows anything.
+            let is_free_form_schema = path.ends_with("/schemas");
+            if key != "default" && key != "security" && !(is_free_form_schema && *field == json!({})) {
+                check(&format!("{path}/{key}"), field);
+            }
+        }
+    }
+    let openapi = OpenApi::new(built_in_kinds().chain([custom_served_kind("foos", "1")]).collect(), Arc::default());
+    for path in openapi.v3_index()["paths"].as_object().unwrap().keys() {
+        check(path, &json_of(&openapi.v3(path).unwrap()));
+    }
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         if def.terminating {
             let message = "create not allowed while custom resource definition is terminating";
-            return Err(Status::new(Reason::MethodNotAllowed, message));
+            return Err(Status::forbidden(&def.group, &def.plural, metadata::text(&obj, "name"), message));
         }
         metadata::check_and_set_namespace(&mut obj, self.namespace)?;
         let has_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);

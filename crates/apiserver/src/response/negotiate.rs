@@ -98,6 +98,8 @@ pub struct ResponseFormat {
     pub representation: Representation,
     /// The version of `meta.k8s.io` for a Table or PartialObjectMetadata.
     pub meta_version: MetaVersion,
+    /// True if the client asked for a PartialObjectMetadataList, and not for a PartialObjectMetadata.
+    pub wants_partial_list: bool,
     /// True for indented output.
     pub pretty: bool,
     /// True when the client accepts gzip.
@@ -112,6 +114,7 @@ impl Default for ResponseFormat {
             media: MediaType::Json,
             representation: Representation::Object,
             meta_version: MetaVersion::V1,
+            wants_partial_list: false,
             pretty: false,
             gzip: false,
             websocket: false,
@@ -256,6 +259,7 @@ impl<'a> Clause<'a> {
             media,
             representation,
             meta_version,
+            wants_partial_list: parameter("as") == Some("PartialObjectMetadataList"),
             pretty: parameter("pretty") == Some("1"),
             ..ResponseFormat::default()
         })

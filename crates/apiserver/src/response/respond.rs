@@ -33,6 +33,9 @@ pub async fn respond(
     clock: &Arc<dyn Clock>,
 ) -> Result<Response<Body>, Status> {
     let code = StatusCode::from_u16(output.code()).unwrap_or(StatusCode::OK);
+    if format.representation == Representation::PartialObjectMetadata {
+        check_partial_kind(&output, resource, format)?;
+    }
     match output {
         VerbOutput::Object(object, _) => {
             document_response(code, render_object(&object, resource, format, clock)?, format)
@@ -44,6 +47,9 @@ pub async fn respond(
                 }
                 Representation::Table(_) if code.is_success() && tree["kind"] != "Status" => {
                     return Err(table::not_convertible(&resource.def().group, &resource.def().plural));
+                }
+                Representation::PartialObjectMetadata if tree["kind"] == "Scale" => {
+                    partial::from_metadata(&tree["metadata"], format.meta_version)
                 }
                 _ => tree,
             };
@@ -74,6 +80,21 @@ pub async fn respond(
             Ok(response(StatusCode::OK, media, Body::from_stream(events)))
         }
     }
+}
+
+/// Rejects a request for the metadata of one object if the output is a list, and the reverse.
+fn check_partial_kind(output: &VerbOutput, resource: &Resource, format: &ResponseFormat) -> Result<(), Status> {
+    const NOT_A_LIST: &str = "you requested PartialObjectMetadataList, but the requested object is not a list";
+    let (reason, message) = match (output, format.wants_partial_list) {
+        (VerbOutput::List(_), false) => {
+            (Reason::NotAcceptable, "you requested PartialObjectMetadata, but the requested object is a list")
+        }
+        (VerbOutput::Object(..), true) if resource.def().is_custom() => (Reason::Unknown, "content is not a list"),
+        (VerbOutput::Object(..), true) => (Reason::NotAcceptable, NOT_A_LIST),
+        (VerbOutput::Tree(tree, _), true) if tree["kind"] == "Scale" => (Reason::NotAcceptable, NOT_A_LIST),
+        _ => return Ok(()),
+    };
+    Err(Status::new(reason, message))
 }
 
 /// Returns a list in JSON or YAML. Where possible, it is streamed as the client reads it.

@@ -1,7 +1,9 @@
 //! Tests that kinds declared by a CustomResourceDefinition are served like built-in kinds.
 
+use crate::reads::get_accepting;
 use crate::test_webhook::configure_hooks;
 use kybern_json::{Value, json};
+use kybern_raftstore::model::{Op, Txn};
 use kybern_testkit::{TestResponse, TestServer};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -122,6 +124,91 @@ async fn status_and_scale_subresources_and_field_selectors_are_served() {
 }
 
 #[tokio::test]
+async fn metadata_is_served_only_in_the_form_that_fits_the_path() {
+    let server = server_with_crontabs().await;
+    server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
+    let cases = [("", 406, 200), ("/a", 200, 500), ("/a/scale", 200, 406)];
+    for (path, object_code, list_code) in cases {
+        for (kind, code) in [("PartialObjectMetadata", object_code), ("PartialObjectMetadataList", list_code)] {
+            let accept = format!("application/json;as={kind};g=meta.k8s.io;v=v1");
+            let response = get_accepting(&server, &format!("{CRONTABS}{path}"), &accept).await;
+            let expected_kind = if code == 200 { kind } else { "Status" };
+            assert_eq!((response.code, &response.json()["kind"]), (code, &json!(expected_kind)), "{path} as {kind}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_version_has_only_its_own_selectable_fields_and_the_stored_defaults() {
+    let (server, mut definition) = (TestServer::start().await, definition());
+    let spec = json!({"type": "object", "properties": {"cronSpec": {"type": "string"}, "image": {"type": "string"},
+        "replicas": {"type": "integer"}, "legacy": {"type": "string", "default": "x"}}});
+    let beta = json!({"name": "v1beta1", "served": true, "storage": false,
+        "selectableFields": [{"jsonPath": ".spec.cronSpec"}],
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+    definition["spec"]["versions"].as_array_mut().expect("versions").push(beta);
+    create_crd(&server, &definition).await;
+    server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "c", "image": "i"}))).await;
+    let beta_path = CRONTABS.replace("/v1/", "/v1beta1/");
+    for (path, selectable, other) in [(CRONTABS, "image=i", "cronSpec=c"), (&*beta_path, "cronSpec=c", "image=i")] {
+        let list = server.call("GET", &format!("{path}?fieldSelector=spec.{selectable}"), &no_body()).await.json();
+        assert_eq!(list["items"][0]["spec"], json!({"cronSpec": "c", "image": "i", "replicas": 1}), "{list}");
+        for selector in [format!("spec.{other}"), "=i".to_owned()] {
+            assert_eq!(server.call("GET", &format!("{path}?fieldSelector={selector}"), &no_body()).await.code, 400);
+        }
+    }
+}
+
+/// Changes the JSON of a stored object without validation.
+async fn change_stored_text(server: &TestServer, key: &str, replacements: &[(&str, &str)]) {
+    let stored = server.store.get(key.as_bytes()).expect(key).value;
+    let mut text = String::from_utf8_lossy(&stored).into_owned();
+    for (from, to) in replacements {
+        assert!(text.contains(from), "{text}");
+        text = text.replace(from, to);
+    }
+    let put = Op::Put { key: key.to_owned().into(), value: text.into(), revision_offset: None, lease: 0, ttl: None };
+    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+}
+
+#[tokio::test]
+async fn definitions_and_objects_that_an_older_release_accepted_stay_usable() {
+    let (server, mut definition) = (TestServer::start().await, definition());
+    let spec = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    spec["x-kubernetes-validations"] = json!([{"rule": "!self.cronSpec.matches('^forbidden$')"}]);
+    spec["properties"]["image"] = json!({"type": "string", "pattern": "^image$"});
+    spec["properties"]["host"] = json!({"type": "string", "format": "hostname"});
+    spec["properties"]["pod"] =
+        json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
+    create_crd(&server, &definition).await;
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"labels": {"a": "b"}}});
+    let object = crontab("a", json!({"cronSpec": "*", "host": "example.com", "pod": pod}));
+    assert_eq!(server.call("POST", CRONTABS, &object).await.code, 201);
+    let changes = [(r#"{"a":"b"}"#, "5"), (r#""example.com""#, r#""a_b""#)];
+    change_stored_text(&server, "/registry/stable.example.com/crontabs/default/a", &changes).await;
+    let changes =
+        [("^image$", "(?x) ^image$"), ("^forbidden$", "(?x) ^forbidden$"), (r#""generation":1"#, r#""generation":2"#)];
+    let key = "/registry/apiextensions.k8s.io/customresourcedefinitions/crontabs.stable.example.com";
+    change_stored_text(&server, key, &changes).await;
+
+    let (crd_path, path) = (format!("{DEFINITIONS}/crontabs.stable.example.com"), format!("{CRONTABS}/a"));
+    let mut stored = server.call("GET", &crd_path, &no_body()).await.json();
+    stored["spec"]["versions"][0]["deprecated"] = true.into();
+    let updated = server.call("PUT", &crd_path, &stored).await;
+    assert!(updated.code == 200 && updated.text().contains("(?x)"), "{}", updated.text());
+    let mut stored = server.call("GET", &path, &no_body()).await.json();
+    stored["spec"]["image"] = "image".into();
+    let updated = server.call("PUT", &path, &stored).await;
+    assert_eq!((updated.code, &updated.json()["spec"]["pod"]["metadata"]["labels"]), (200, &json!(5)));
+    for spec in [json!({"image": "other"}), json!({"cronSpec": "forbidden"}), json!({"pod": {"kind": "a b"}})] {
+        assert_eq!(server.call("PATCH", &path, &json!({"spec": spec})).await.code, 422, "{spec}");
+    }
+    for path in [path, crd_path] {
+        assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
+    }
+}
+
+#[tokio::test]
 async fn status_write_does_not_change_metadata() {
     let server = server_with_crontabs().await;
     let mut object = crontab("a", json!({"cronSpec": "*"}));
@@ -152,6 +239,13 @@ async fn new_crd_appears_immediately_in_discovery_and_openapi() {
     let resources = server.call("GET", "/apis/stable.example.com/v1", &no_body()).await.json();
     assert_eq!(resources["resources"][0]["shortNames"], json!(["ct"]), "{resources}");
     assert_eq!(resources["resources"].as_array().map(Vec::len), Some(3));
+    let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    let groups = get_accepting(&server, "/apis", accept).await.json();
+    let mut groups = groups["items"].as_array().into_iter().flatten();
+    let group = groups.find(|group| group["metadata"]["name"] == "stable.example.com").expect("the group");
+    let resource = &group["versions"][0]["resources"][0];
+    let kind = json!({"group": "stable.example.com", "version": "v1", "kind": "CronTab"});
+    assert_eq!((&resource["responseKind"], &resource["subresources"][0]["responseKind"]), (&kind, &kind));
     let document = server.call("GET", "/openapi/v3/apis/stable.example.com/v1", &no_body()).await.json();
     let schema = &document["components"]["schemas"]["com.example.stable.v1.CronTab"];
     assert_eq!(schema["properties"]["spec"]["properties"]["replicas"]["default"], 1, "{document}");
@@ -238,8 +332,9 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
     let rejected = server.call("POST", CRONTABS, &crontab("c", json!({"cronSpec": "*"}))).await;
-    let message = "create not allowed while custom resource definition is terminating";
-    assert_eq!((rejected.code, &rejected.json()["message"]), (405, &json!(message)));
+    let message = "crontabs.stable.example.com \"c\" is forbidden: \
+                   create not allowed while custom resource definition is terminating";
+    assert_eq!((rejected.code, &rejected.json()["message"]), (403, &json!(message)));
     server.call("PATCH", &crd_path, &remove_finalizers).await;
     assert_eq!(server.call("GET", CRONTABS, &no_body()).await.code, 404);
 }

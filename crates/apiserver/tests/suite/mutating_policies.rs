@@ -74,6 +74,15 @@ async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
 }
 
 #[tokio::test]
+async fn apply_configuration_cannot_change_the_kind() {
+    let server = TestServer::start().await;
+    let mutations = json!([apply_configuration("Object{kind: 'Secret', immutable: true}")]);
+    create_bound_policy(&server, "p", policy(("", "configmaps"), mutations, json!({})), json!({})).await;
+    let created = server.call("POST", CONFIG_MAPS, &config_map("a")).await.json();
+    assert_eq!((&created["kind"], &created["immutable"]), (&json!("ConfigMap"), &json!(true)), "{created}");
+}
+
+#[tokio::test]
 async fn json_patches_escape_keys_and_stop_at_failed_tests() {
     let server = TestServer::start().await;
     let expression = "[JSONPatch{op: 'test', path: '/data/a', value: 'b'}, \
@@ -105,6 +114,11 @@ async fn mutation_errors_follow_the_failure_policy() {
         (
             apply_configuration("Object{other: 1}"),
             "error applying patch: failed to convert patch object to typed object: .other: field not declared in schema",
+        ),
+        (
+            apply_configuration("Object{immutable: null}"),
+            "error applying patch: failed to convert patch object to typed object: \
+             .immutable: expected a value, got null",
         ),
         (
             apply_configuration("Object{metadata: Object.wrong{}}"),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kybern_json::json;
 use kybern_testkit::{TestResponse, TestServer};
 
-async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestResponse {
+pub async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestResponse {
     let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
     server.http(request.body(Bytes::new()).expect("a request")).await
 }

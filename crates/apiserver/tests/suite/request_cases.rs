@@ -9,8 +9,8 @@ struct Client(TestServer);
 
 impl Server for Client {
     async fn send(&mut self, request: Request) -> Response {
-        // The test server has no controller that would establish a definition.
-        if request.method == "POST" && request.body["kind"] == "CustomResourceDefinition" {
+        // The test server has no controller that would establish a definition. Steps, which have a query, need none.
+        if request.method == "POST" && request.path.ends_with("/customresourcedefinitions") {
             create_crd(&self.0, &request.body).await;
             return Response { code: 201, body: request.body };
         }

@@ -38,7 +38,6 @@ use crate::kinds::ServedKinds;
 pub(crate) use autoscaler::Autoscaler;
 pub use autoscaler::NAME as AUTOSCALER;
 pub use cluster_dns::NAME as CLUSTER_DNS;
-use kybern_api::kind::KindDef;
 use kybern_api::net::ClusterCidrs;
 use kybern_reconcile::def::ControllerDef;
 pub use load_balancer::NAME as LOAD_BALANCERS;
@@ -52,8 +51,6 @@ pub(crate) struct Settings {
     pub(crate) peer_ports: watch::Receiver<Vec<u16>>,
     pub(crate) ca_pem: String,
     pub(crate) signer: Arc<dyn CertificateSigner>,
-    /// The preferred version of each custom resource.
-    pub(crate) custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
 }
 
 /// Returns all controllers.
@@ -120,6 +117,6 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         csr::cleaner(),
         bootstrap_tokens::def(),
         role_aggregation::def(),
-        validating_policy_status::def(settings.custom_kinds),
+        validating_policy_status::def(),
     ]
 }
