@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Runs all checks and tests: `cargo xtask verify`, then the end-to-end tests on a dedicated dev cluster. SKIP_E2E=1
-# skips the end-to-end tests.
+# Installs what the tests need, and runs all checks and tests: the linters for scripts, `cargo xtask verify`, then the
+# end-to-end tests on a dedicated dev cluster. KYBERN_ALLOW_SKIPS=1 skips the tests whose prerequisites cannot be
+# installed, and SKIP_E2E=1 skips the end-to-end tests. Everything that was skipped is listed at the end.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
-start_time=$(date +%s)
 deploy/setup.sh
+. tests/support/prerequisites.sh
+provide_node
+provide KUBECTL recent_kubectl
+tests/lint/run.sh
 cargo xtask verify
-if [ -f tests/e2e/Cargo.toml ] && [ "${SKIP_E2E:-}" != 1 ]; then
-  tests/e2e/run.sh
-fi
-say "all green in $(( $(date +%s) - start_time )) s"
+if [ "${SKIP_E2E:-}" = 1 ]; then record_skip "all end-to-end tests: SKIP_E2E is set"; else tests/e2e/run.sh; fi
+report_success
