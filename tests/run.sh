@@ -9,6 +9,7 @@ cd "$here/.."
 deploy/setup.sh
 . tests/support/prerequisites.sh
 provide_node
+provide_cargo_deny
 provide KUBECTL recent_kubectl
 tests/lint/run.sh
 cargo xtask verify

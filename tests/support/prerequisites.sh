@@ -104,3 +104,25 @@ recent_kubectl() {
   micromamba create --yes --quiet --prefix "$directory" --override-channels --channel conda-forge \
     'kubernetes-client=1.34' >&2 && echo "$directory/bin/kubectl"
 }
+
+# Installs cargo-deny into the cache, once, and prints the directory with it. Building it takes minutes, so conda-forge's
+# build is preferred.
+cargo_deny_directory() {
+  local directory=$KYBERN_CACHE/cargo-deny version=0.19.0
+  if [ -x "$directory/bin/cargo-deny" ]; then
+    :
+  elif command -v micromamba >/dev/null; then
+    micromamba create --yes --quiet --prefix "$directory" --override-channels --channel conda-forge \
+      "cargo-deny=$version" >&2 || return
+  else
+    cargo install --quiet --locked --debug --root "$directory" "cargo-deny@$version" >&2 || return
+  fi
+  echo "$directory/bin"
+}
+
+provide_cargo_deny() {
+  local directory
+  command -v cargo-deny >/dev/null && return
+  directory=$(cargo_deny_directory) || die "cannot install cargo-deny; see above"
+  PATH=$PATH:$directory
+}
