@@ -533,7 +533,7 @@ mod tests {
     /// Runs the test cases in `cases/plan.yaml`.
     #[test]
     fn plans_match_the_cases() {
-        let cases: Vec<Case> = serde_saphyr::from_str(include_str!("cases/plan.yaml")).expect("cases parse");
+        let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../cases/plan.yaml")).expect("cases parse");
         assert!(cases.len() > 10);
         for case in cases {
             let pod: Pod = kybern_json::from_value(case.pod).expect(&case.name);

@@ -1,11 +1,9 @@
 //! Tests host-network pods on a real containerd: start, probes, restarts, termination and removal.
 
-#[path = "pods/faults.rs"]
 mod faults;
-#[path = "pods/messages.rs"]
 mod messages;
+#[path = "../support/mod.rs"]
 mod support;
-#[path = "pods/volumes.rs"]
 mod volumes;
 
 use kybern_api::environment::{SystemClock, SystemIdGenerator};

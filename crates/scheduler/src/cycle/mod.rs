@@ -252,5 +252,4 @@ pub(crate) fn feasible_slots(pod: &PodInfo, profile: &Profile, snapshot: &mut Sn
 }
 
 #[cfg(test)]
-#[path = "cycle_tests.rs"]
 mod tests;

@@ -212,5 +212,4 @@ fn check_plugins(point: &Field<'_, '_>, out: &mut Causes) {
 }
 
 #[cfg(test)]
-#[path = "settings_tests.rs"]
 mod tests;
