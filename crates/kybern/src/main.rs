@@ -1,39 +1,19 @@
 //! `kybern`: a Kubernetes-compatible cluster in one binary.
 
-// Must come first, so that all other modules can use its macros.
+// Its macros replace `println!` and its relatives.
 #[macro_use]
-mod output;
+extern crate kybern_support;
 
 mod allocator;
-mod bench;
-mod cli;
-mod clock;
 mod commands;
-mod config;
-mod defaults;
-mod dev;
-mod health;
-mod history;
-mod keys;
-mod kms;
-mod kube_state;
-mod kubeconfig;
-mod manifests;
-mod migration;
-mod process;
 mod redact;
 #[cfg(test)]
 mod reference;
 #[cfg(test)]
 mod released;
-mod roles;
-mod runtime;
-mod snapshot;
-mod telemetry;
-mod upgrade;
-mod yaml;
 
 use clap::Parser;
+use kybern_config::cli;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -1,11 +1,11 @@
 //! Generates the tables in `docs/reference/configuration.md` from the clap definitions, and checks that the page is up
 //! to date.
 
-use crate::cli::{AgentArgs, Cli};
-use crate::config::settings::split_default;
-use crate::config::{self, AgentConfig};
-use crate::kubeconfig;
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use kybern_config::AgentConfig;
+use kybern_config::cli::{AgentArgs, Cli};
+use kybern_config::settings::split_default;
+use kybern_support::kubeconfig;
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -38,7 +38,7 @@ fn agent_defaults() -> Defaults {
         ("cgroup-root", agent.cgroup_root),
         ("cluster-cidr", agent.cluster_cidr.to_string()),
         ("service-cidr", agent.service_cidr.to_string()),
-        ("eviction-hard", crate::defaults::EVICTION_HARD.join(",")),
+        ("eviction-hard", kybern_support::defaults::EVICTION_HARD.join(",")),
     ])
 }
 
@@ -156,7 +156,7 @@ fn collect_variables(command: &Command, variables: &mut BTreeMap<String, String>
 fn generate() -> String {
     let mut program = Cli::command().term_width(10_000);
     program.build();
-    let all_keys: BTreeSet<&str> = config::file_keys().iter().copied().collect();
+    let all_keys: BTreeSet<&str> = kybern_config::file_keys().iter().copied().collect();
     let (mut remaining_keys, mut text) = (all_keys.clone(), String::new());
     for name in ROLES {
         text += &role_table(program.find_subcommand(name).expect("a command"), &all_keys, &mut remaining_keys);

@@ -1,12 +1,11 @@
 //! `kybern config`: shows and checks the settings of this machine's systemd services.
 
 use super::service::{self, RoleArgs};
-use crate::cli::{AgentArgs, ConfigCommand, RoleCommandArgs, ServerArgs};
-use crate::config::settings::{RoleSettings, Setting, SettingChange, SettingSource, changed_settings};
-use crate::config::{AgentConfig, ServerConfig, missing_config_file};
-use crate::{keys, roles};
 use anyhow::{Context, Result, bail};
 use kybern_authn::join::JoinToken;
+use kybern_config::cli::{AgentArgs, ConfigCommand, RoleCommandArgs, ServerArgs};
+use kybern_config::settings::{RoleSettings, Setting, SettingChange, SettingSource, changed_settings};
+use kybern_config::{AgentConfig, ServerConfig, missing_config_file};
 use std::ffi::OsString;
 
 /// Runs a `kybern config` command.
@@ -72,7 +71,7 @@ pub(super) fn check_server_settings(args: ServerArgs) -> Result<ServerConfig> {
             let parsed = token.as_ref().map(|token| JoinToken::parse_for_cluster(token, &[]));
             parsed.transpose().with_context(|| format!("{flag} can't be used"))?;
         }
-    } else if !keys::dir(&config.data_dir).exists() {
+    } else if !kybern_keys::dir(&config.data_dir).exists() {
         config.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
     }
     Ok(config)
@@ -81,7 +80,7 @@ pub(super) fn check_server_settings(args: ServerArgs) -> Result<ServerConfig> {
 /// Resolves an agent's settings, and checks those that it uses only later during its start.
 pub(super) fn check_agent_settings(args: AgentArgs) -> Result<AgentConfig> {
     let config = AgentConfig::resolve_unjoined(args)?;
-    roles::agent::check_settings(&config)?;
+    kybern_roles::agent::check_settings(&config)?;
     Ok(config)
 }
 

@@ -2,11 +2,10 @@
 
 use super::hardening;
 use super::net::{FAIL, check_network};
-use crate::cli::DoctorArgs;
-use crate::health::{ClusterState, find_problems};
-use crate::keys;
-use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
+use kybern_config::cli::DoctorArgs;
+use kybern_health::{ClusterState, find_problems};
+use kybern_support::runtime::AsyncRuntime;
 
 /// Runs `kybern doctor`.
 ///
@@ -17,7 +16,7 @@ pub fn run(args: DoctorArgs) -> Result<()> {
     if !args.security {
         failed_count += diagnose_cluster(&args)?;
     }
-    if args.security || keys::load(&args.data_dir)?.is_some() {
+    if args.security || kybern_keys::load(&args.data_dir)?.is_some() {
         failed_count += hardening::check_server(&args)?;
     } else {
         println!("skip  {:<12} hardening: run this on a server, with its --data-dir", "-");

@@ -3,12 +3,12 @@
 //! The facts are gathered first, so that the checks are pure functions.
 
 use super::identity::{anonymous_status, is_allowed, list_objects, load_keys, parse_positive_duration};
-use crate::cli::DoctorArgs;
-use crate::defaults;
 use anyhow::Result;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::transport::Resource;
+use kybern_config::cli::DoctorArgs;
 use kybern_json::Value;
+use kybern_support::defaults;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 

@@ -2,21 +2,21 @@
 
 use super::identity::{find_resource, with_client};
 use super::snapshot::read_secret;
-use crate::cli::{HistoryArgs, OutputFormat};
-use crate::history::audit::add_users;
-use crate::history::{Change, ChangeKind, PastState, Writer, changes};
-use crate::snapshot::directory;
-use crate::snapshot::format::SnapshotFile;
-use crate::snapshot::objects::{ObjectId, find_object};
-use crate::snapshot::recovery_key;
-use crate::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
-use crate::yaml::to_printable_yaml;
 use anyhow::{Context, Result, bail};
 use kybern_api::error::{Reason, Status};
 use kybern_api::{kinds, tree};
+use kybern_backup::history::audit::add_users;
+use kybern_backup::history::{Change, ChangeKind, PastState, Writer, changes};
+use kybern_backup::snapshot::directory;
+use kybern_backup::snapshot::format::SnapshotFile;
+use kybern_backup::snapshot::objects::{ObjectId, find_object};
+use kybern_backup::snapshot::recovery_key;
+use kybern_backup::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
 use kybern_client::http::{HttpTransport, object_path, push_query};
 use kybern_client::transport::{Resource, Transport};
+use kybern_config::cli::{HistoryArgs, OutputFormat};
 use kybern_json::Value;
+use kybern_support::yaml::to_printable_yaml;
 use serde::Serialize;
 use std::path::Path;
 

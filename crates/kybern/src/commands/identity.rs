@@ -1,11 +1,6 @@
 //! `kybern kubeconfig`, `kybern certificate` and `kybern auth`: users, their certificates and their permissions.
 
 use super::rotate;
-use crate::cli::{AuthCommand, CertificateCommand, KubeconfigCommand};
-use crate::keys;
-use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::certificates::RotationKind;
-use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::{Clock, SystemClock};
@@ -13,7 +8,11 @@ use kybern_authn::pki::{self, ClusterKeys};
 use kybern_authn::{revocation, tls};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
+use kybern_config::cli::{AuthCommand, CertificateCommand, KubeconfigCommand};
 use kybern_json::{Value, json};
+use kybern_roles::certificates::RotationKind;
+use kybern_support::kubeconfig::KubeconfigPaths;
+use kybern_support::runtime::AsyncRuntime;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -204,7 +203,7 @@ fn resolve_fingerprint(argument: &str) -> Result<String> {
 }
 
 pub(super) fn load_keys(data_dir: &Path) -> Result<ClusterKeys> {
-    keys::load(data_dir)?.with_context(|| {
+    kybern_keys::load(data_dir)?.with_context(|| {
         format!("{} has no keys; run this command on a server, with its --data-dir", data_dir.display())
     })
 }

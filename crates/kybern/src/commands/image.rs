@@ -1,16 +1,16 @@
 //! `kybern image`: imports, lists and removes container images on nodes.
 
-use crate::cli::{ImageCommand, ImageNodeArgs};
-use crate::dev::cluster::{Cluster, Host};
-use crate::dev::ready::last_error;
-use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
+use kybern_config::cli::{ImageCommand, ImageNodeArgs};
+use kybern_dev_cluster::cluster::{Cluster, Host};
+use kybern_dev_cluster::ready::last_error;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::images::archive;
 use kybern_node_agent::images::import::Importer;
 use kybern_node_agent::images::{gc, reference};
 use kybern_node_agent::runtime::Runtime;
 use kybern_node_agent::runtime::cri::{CriClient, channel};
+use kybern_support::runtime::AsyncRuntime;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;

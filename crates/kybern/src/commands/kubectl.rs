@@ -1,7 +1,7 @@
 //! `kybern kubectl`: runs this machine's kubectl with the administrator's kubeconfig.
 
-use crate::kubeconfig;
 use anyhow::{Result, anyhow};
+use kybern_support::kubeconfig;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;

@@ -23,10 +23,9 @@ mod token;
 mod uninstall;
 mod upgrade;
 
-use crate::cli::{Cli, Command, ServerCommand};
-use crate::{bench, dev, roles};
 use anyhow::{Context, Result};
 use clap::CommandFactory;
+use kybern_config::cli::{Cli, Command, ServerCommand};
 use std::io::BufRead;
 use std::process::ExitCode;
 
@@ -38,10 +37,10 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
     let result = match cli.command {
         Command::Server(server) => match *server {
             ServerCommand { subcommand: Some(command), .. } => server::run(command),
-            ServerCommand { subcommand: None, args } => roles::server::run(args),
+            ServerCommand { subcommand: None, args } => kybern_roles::server::run(args),
         },
-        Command::Agent(args) => roles::agent::run(*args),
-        Command::Dev(command) => dev::run(command),
+        Command::Agent(args) => kybern_roles::agent::run(*args),
+        Command::Dev(command) => kybern_dev_cluster::run(command),
         Command::Image(command) => image::run(command),
         Command::Token(command) => token::run(command),
         Command::Snapshot(command) => return snapshot::run(command),
@@ -73,7 +72,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
             println!("kybern {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), kybern_apiserver::KUBERNETES_VERSION);
             Ok(())
         }
-        Command::Bench(command) => bench::run(command),
+        Command::Bench(command) => kybern_load_generators::run(command),
     };
     result.map(|()| ExitCode::SUCCESS)
 }

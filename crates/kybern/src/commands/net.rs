@@ -3,15 +3,15 @@
 //! Services, to DNS and to external addresses. This module plans the checks and reports the results.
 
 use super::identity::{list_objects, with_client};
-use crate::cli::NetCommand;
-use crate::defaults;
-use crate::kubeconfig::KubeconfigPaths;
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use kybern_api::error::Status;
 use kybern_client::http::HttpTransport;
 use kybern_client::transport::Resource;
+use kybern_config::cli::NetCommand;
 use kybern_json::Value;
+use kybern_support::defaults;
+use kybern_support::kubeconfig::KubeconfigPaths;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 /// Runs `kybern net`.

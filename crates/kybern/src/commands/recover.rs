@@ -1,9 +1,6 @@
 //! `kybern server recover`: creates a new cluster from the data of one server after the permanent loss of quorum.
 
 use super::ask_to_continue;
-use crate::cli::RecoverArgs;
-use crate::roles::members::member_name;
-use crate::snapshot::restore::{new_cluster_id, revision_bump};
 use anyhow::{Result, anyhow, bail};
 use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
@@ -11,11 +8,14 @@ use kybern_api::meta::time::{self, human_duration, rfc3339};
 use kybern_apiserver::SERVER_LEASES;
 use kybern_apiserver::cache::reflector::prefix_range_end;
 use kybern_apiserver::registry::keys::Keys;
+use kybern_backup::snapshot::restore::{new_cluster_id, revision_bump};
+use kybern_config::cli::RecoverArgs;
 use kybern_json::Value;
 use kybern_raftstore::MemberInfo;
 use kybern_raftstore::node::StartError;
 use kybern_raftstore::recovery::{LogPosition, StoppedMember};
 use kybern_raftstore::store::View;
+use kybern_roles::members::member_name;
 use std::io::IsTerminal;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -152,7 +152,7 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::testing::put_json;
+    use kybern_backup::snapshot::testing::put_json;
     use kybern_json::json;
     use kybern_node_support::testing::stop_listening;
     use kybern_raftstore::Retention;

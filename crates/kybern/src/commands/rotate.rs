@@ -2,10 +2,6 @@
 //! leader for new certificates or keys, and waits until every server and node has them.
 
 use super::identity::{load_keys, parse_positive_duration};
-use crate::cli::{RotateArgs, SecretsEncryptCommand};
-use crate::kubeconfig;
-use crate::roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
-use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
 use kybern_api::certificates::{CONFIG_MAP, NAMESPACE};
@@ -14,7 +10,11 @@ use kybern_client::http::HttpTransport;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_config::cli::{RotateArgs, SecretsEncryptCommand};
 use kybern_json::json;
+use kybern_roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
+use kybern_support::kubeconfig;
+use kybern_support::runtime::AsyncRuntime;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 

@@ -1,12 +1,12 @@
 //! `kybern server list` and `kybern server remove`: manage the cluster's servers.
 
 use super::recover;
-use crate::cli::ServerSubcommand;
-use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::members::{PATH, ServerEntry, ServersRequest};
-use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use kybern_client::http::HttpTransport;
+use kybern_config::cli::ServerSubcommand;
+use kybern_roles::members::{PATH, ServerEntry, ServersRequest};
+use kybern_support::kubeconfig::KubeconfigPaths;
+use kybern_support::runtime::AsyncRuntime;
 
 /// Runs a subcommand of `kybern server`.
 ///

@@ -1,9 +1,9 @@
 //! The systemd services `kybern-server` and `kybern-agent`. `install.sh` stores their flags and variables in
 //! environment files. Other commands read those files to learn how Kybern is configured on this machine.
 
-use crate::cli::{AgentArgs, Cli, Command, ServerArgs, ServerCommand};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser};
+use kybern_config::cli::{AgentArgs, Cli, Command, ServerArgs, ServerCommand};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -3,25 +3,25 @@
 use super::identity::{find_resource, with_client};
 use super::recover::accepts_connections;
 use super::snapshot_diff;
-use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
-use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::snapshots::SNAPSHOT_API_PATH;
-use crate::runtime::AsyncRuntime;
-use crate::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
-use crate::snapshot::extract::extract;
-use crate::snapshot::format::{Header, SnapshotFile};
-use crate::snapshot::local::LocalServer;
-use crate::snapshot::objects::ObjectId;
-use crate::snapshot::recovery_key;
-use crate::snapshot::restore::restore;
-use crate::snapshot::s3::{self, Bucket, S3Config};
-use crate::snapshot::secret::{KeyDerivation, SnapshotSecret, strip_control_characters};
 use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
 use kybern_api::meta::time::rfc3339;
+use kybern_backup::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
+use kybern_backup::snapshot::extract::extract;
+use kybern_backup::snapshot::format::{Header, SnapshotFile};
+use kybern_backup::snapshot::local::LocalServer;
+use kybern_backup::snapshot::objects::ObjectId;
+use kybern_backup::snapshot::recovery_key;
+use kybern_backup::snapshot::restore::restore;
+use kybern_backup::snapshot::s3::{self, Bucket, S3Config};
+use kybern_backup::snapshot::secret::{KeyDerivation, SnapshotSecret, strip_control_characters};
+use kybern_config::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use kybern_raftstore::backup::decode_rows;
+use kybern_roles::snapshots::SNAPSHOT_API_PATH;
+use kybern_support::kubeconfig::KubeconfigPaths;
+use kybern_support::runtime::AsyncRuntime;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -253,7 +253,7 @@ fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::testing::{Sample, passphrase};
+    use kybern_backup::snapshot::testing::{Sample, passphrase};
     use kybern_node_support::testing::stop_listening;
     use std::net::TcpListener;
 

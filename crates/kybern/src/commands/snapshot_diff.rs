@@ -2,18 +2,18 @@
 
 use super::identity::{find_resource, with_client};
 use super::snapshot::find_secret;
-use crate::cli::{SnapshotDiffArgs, SnapshotSecretArgs};
-use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::snapshots::SNAPSHOT_API_PATH;
-use crate::snapshot::diff::{DiffOptions, Difference, compare};
-use crate::snapshot::format::{SnapshotFile, SnapshotReader};
-use crate::snapshot::restore::open_verified;
-use crate::snapshot::secret::{SnapshotSecret, strip_control_characters};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::StreamExt;
 use kybern_api::meta::time::rfc3339;
 use kybern_authn::seal::random_key;
+use kybern_backup::snapshot::diff::{DiffOptions, Difference, compare};
+use kybern_backup::snapshot::format::{SnapshotFile, SnapshotReader};
+use kybern_backup::snapshot::restore::open_verified;
+use kybern_backup::snapshot::secret::{SnapshotSecret, strip_control_characters};
+use kybern_config::cli::{SnapshotDiffArgs, SnapshotSecretArgs};
+use kybern_roles::snapshots::SNAPSHOT_API_PATH;
+use kybern_support::kubeconfig::KubeconfigPaths;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;

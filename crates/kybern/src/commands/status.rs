@@ -1,14 +1,14 @@
 //! `kybern status`: shows the state of the cluster on one screen, and optionally waits until it is healthy.
 
 use super::identity::parse_positive_duration;
-use crate::cli::StatusArgs;
-use crate::health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
-use crate::roles::members::MemberRole;
-use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::informer::Informer;
 use kybern_client::transport::{Resource, Selection};
+use kybern_config::cli::StatusArgs;
+use kybern_health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
+use kybern_roles::members::MemberRole;
+use kybern_support::runtime::AsyncRuntime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,9 +158,9 @@ fn format_counts(counts: &[(usize, &str)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::ServerState;
-    use crate::roles::members::ServerEntry;
+    use kybern_health::ServerState;
     use kybern_json::json;
+    use kybern_roles::members::ServerEntry;
 
     fn server(name: &str, role: MemberRole, version: &str) -> ServerState {
         let entry = ServerEntry {

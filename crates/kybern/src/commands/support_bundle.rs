@@ -1,9 +1,6 @@
 //! `kybern support-bundle`: writes an archive with the state of the cluster and of this machine, without secrets.
 
-use crate::cli::SupportBundleArgs;
-use crate::health::{ClusterState, ServerState};
 use crate::redact::{redact_object, redact_text};
-use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -11,7 +8,10 @@ use futures::future::join_all;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_config::cli::SupportBundleArgs;
+use kybern_health::{ClusterState, ServerState};
 use kybern_json::Value;
+use kybern_support::runtime::AsyncRuntime;
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::Write;

@@ -1,9 +1,6 @@
 //! `kybern token`: manages join tokens, which are bootstrap token Secrets.
 
 use super::identity::{list_selected, load_keys, parse_positive_duration, send_write, with_client};
-use crate::cli::TokenCommand;
-use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::join_tokens::stored_form;
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -13,7 +10,10 @@ use kybern_authn::bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kybern_authn::join::{JoinToken, Role};
 use kybern_authn::token_hash::TokenHasher;
 use kybern_client::transport::{Resource, Selection, Target, Write};
+use kybern_config::cli::TokenCommand;
 use kybern_json::Value;
+use kybern_roles::join_tokens::stored_form;
+use kybern_support::kubeconfig::KubeconfigPaths;
 use std::path::Path;
 
 /// The expiry that is shown for a token that does not expire.

@@ -2,18 +2,18 @@
 
 use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
-use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
-use crate::config::AgentConfig;
-use crate::config::data_dir::{DATA_DIR_ENTRIES, RUN_DIR_ENTRIES, owned_entries};
-use crate::runtime::AsyncRuntime;
-use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use kybern_api::dns::SERVICE_IP_INDEX;
+use kybern_config::AgentConfig;
+use kybern_config::cli::{self, AgentArgs, Cli, UninstallArgs};
+use kybern_config::data_dir::{DATA_DIR_ENTRIES, RUN_DIR_ENTRIES, owned_entries};
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::plugins;
 use kybern_node_agent::teardown::{NODE_LOG_DIR, mounts_below, remove_empty_log_dirs, teardown};
 use kybern_node_network::{cni, remove_network};
+use kybern_support::defaults;
+use kybern_support::runtime::AsyncRuntime;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, IsTerminal};
@@ -48,7 +48,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         bail!("nothing has been removed");
     }
     stop_services();
-    dev::remove_all(args.keep_files)?;
+    kybern_dev_cluster::remove_all(args.keep_files)?;
     check_stopped()?;
     let runtime = AsyncRuntime::current_thread()?;
     for node in &nodes {
@@ -101,7 +101,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
 fn confirm_deletion(directories: &BTreeSet<&Path>) -> Result<bool> {
     let mut locations: Vec<String> = directories.iter().map(|directory| directory.display().to_string()).collect();
     locations.push(service::CONFIG_DIR.into());
-    locations.extend(dev::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
+    locations.extend(kybern_dev_cluster::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
     let locations = locations.join(", ");
     if !std::io::stdin().is_terminal() {
         bail!(
@@ -276,7 +276,7 @@ fn remove_staged_file(file: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::data_dir::record_owned_entries;
+    use kybern_config::data_dir::record_owned_entries;
 
     fn create_files(directory: &Path, files: &[&str]) {
         for file in files.iter().map(|file| directory.join(file)) {

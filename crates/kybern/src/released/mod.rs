@@ -4,8 +4,9 @@
 
 mod sources;
 
-use crate::{cli, config, telemetry};
 use clap::{Arg, Command, CommandFactory};
+use kybern_config::cli;
+use kybern_support::telemetry;
 use std::collections::BTreeSet;
 
 const RELEASED_NAMES: &str = include_str!("names.txt");
@@ -54,7 +55,7 @@ fn help_fits_into_a_terminal() {
 fn released_names_continue_to_work_and_new_ones_are_listed() {
     let mut names: BTreeSet<String> =
         [telemetry::FILTER_VARIABLE, telemetry::FORMAT_VARIABLE].map(str::to_owned).into();
-    names.extend(config::file_keys().iter().map(|key| format!("config.yaml {key}")));
+    names.extend(kybern_config::file_keys().iter().map(|key| format!("config.yaml {key}")));
     collect(&cli::Cli::command(), "kybern", &mut names);
     let released: BTreeSet<String> = RELEASED_NAMES.lines().map(str::to_owned).collect();
     let difference = |left: &BTreeSet<String>, right: &BTreeSet<String>| {

@@ -1,11 +1,11 @@
 //! Checks the clock and the connection to the server that this machine will join.
 
 use super::{Finding, Outcome};
-use crate::roles::agent;
 use anyhow::{Context, Result};
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::join::JoinToken;
+use kybern_roles::agent;
 use std::process::Command;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

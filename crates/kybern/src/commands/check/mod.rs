@@ -7,16 +7,15 @@ mod ports;
 
 use super::config::{check_agent_settings, check_server_settings};
 use super::service::{self, RoleArgs};
-use crate::cli::{AgentArgs, CheckArgs, ServerArgs};
-use crate::config::{AgentConfig, Component};
-use crate::keys;
-use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 use kybern_api::dns::SERVICE_IP_INDEX;
+use kybern_config::cli::{AgentArgs, CheckArgs, ServerArgs};
+use kybern_config::{AgentConfig, Component};
 use kybern_node_agent::cgroup::{self, Cgroups};
 use kybern_node_agent::node::preflight;
 use kybern_node_network::preflight::{PlannedMachine, find_blocked_traffic};
 use kybern_node_network::{cni, kernel};
+use kybern_support::runtime::AsyncRuntime;
 use ports::{Port, Protocol};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -143,7 +142,7 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
     };
     findings.extend(check_firewalls(&machine).await);
     if let Some(url) = &config.join_url {
-        let has_joined = keys::dir(&config.data_dir).exists();
+        let has_joined = kybern_keys::dir(&config.data_dir).exists();
         findings.push(clock::check_server(url, config.token.as_deref(), has_joined).await);
     }
     findings

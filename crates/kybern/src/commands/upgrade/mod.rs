@@ -2,16 +2,6 @@
 //! again resumes the upgrade.
 
 use super::server;
-use crate::cli::UpgradeArgs;
-use crate::health::is_ready;
-use crate::process;
-use crate::roles::members::{self, MemberRole, ServerEntry, ServersRequest};
-use crate::runtime::AsyncRuntime;
-use crate::upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
-use crate::upgrade::{
-    FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
-    WITNESS_PATH, encode, level,
-};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -19,7 +9,17 @@ use jiff::Timestamp;
 use kybern_api::error::{Reason, Status};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_config::cli::UpgradeArgs;
+use kybern_health::is_ready;
 use kybern_json::Value;
+use kybern_roles::members::{self, MemberRole, ServerEntry, ServersRequest};
+use kybern_support::process;
+use kybern_support::runtime::AsyncRuntime;
+use kybern_upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
+use kybern_upgrade::{
+    FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
+    WITNESS_PATH, encode, level,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,0 +1,141 @@
+//! Admission plugins and their settings.
+
+use anyhow::{Context, Result, anyhow, bail};
+use kybern_admission::{
+    Chain, ChainOptions, parse_event_limits, parse_image_policy_settings, parse_pod_security_settings,
+};
+use kybern_json::Value;
+use kybern_support::yaml::{parse_yaml, read_text};
+use serde::Deserialize;
+use std::path::Path;
+
+/// Kubernetes' AdmissionConfiguration file, which has the configuration of each plugin.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct AdmissionConfiguration {
+    api_version: String,
+    kind: String,
+    #[serde(default)]
+    plugins: Vec<AdmissionPluginConfiguration>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct AdmissionPluginConfiguration {
+    name: String,
+    #[serde(default)]
+    path: String,
+    #[serde(default)]
+    configuration: Value,
+}
+
+pub(super) fn chain_options(
+    enable: Vec<String>,
+    disable: Vec<String>,
+    config_file: Option<&Path>,
+) -> Result<ChainOptions> {
+    let mut options = ChainOptions { enable, disable, ..ChainOptions::default() };
+    if let Some(path) = config_file {
+        apply_config_file(&mut options, path)
+            .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
+    }
+    // Build the plugin chain once and discard it, so that configuration errors are reported now.
+    Chain::new(&options).context("--enable-admission-plugins, --disable-admission-plugins")?;
+    Ok(options)
+}
+
+fn apply_config_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
+    let config: AdmissionConfiguration = parse_yaml(&read_text(path)?)?;
+    if config.api_version != "apiserver.config.k8s.io/v1" || config.kind != "AdmissionConfiguration" {
+        bail!("must be AdmissionConfiguration of apiserver.config.k8s.io/v1");
+    }
+    for plugin in config.plugins {
+        let configuration = match plugin.path.as_str() {
+            "" => plugin.configuration,
+            // Paths are relative to the configuration file.
+            plugin_path => {
+                let plugin_path = path.parent().unwrap_or(Path::new(".")).join(plugin_path);
+                let text = read_text(&plugin_path).with_context(|| plugin_path.display().to_string())?;
+                parse_yaml(&text).with_context(|| plugin_path.display().to_string())?
+            }
+        };
+        match plugin.name.as_str() {
+            "EventRateLimit" => {
+                options.event_limits =
+                    parse_event_limits(&configuration).map_err(|reason| anyhow!("plugin EventRateLimit: {reason}"))?;
+            }
+            "ImagePolicyWebhook" => {
+                let settings = parse_image_policy_settings(&configuration)
+                    .map_err(|reason| anyhow!("plugin ImagePolicyWebhook: {reason}"))?;
+                let policy = crate::webhooks::image_policy(settings).context("plugin ImagePolicyWebhook")?;
+                options.image_policy = Some(policy);
+            }
+            "PodSecurity" => {
+                options.pod_security = parse_pod_security_settings(&configuration)
+                    .map_err(|reason| anyhow!("plugin PodSecurity: {reason}"))?;
+            }
+            other => bail!("plugin {other}: takes no configuration"),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plugins_are_enabled_disabled_and_configured() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, referenced_file) = (dir.path().join("control"), dir.path().join("events"));
+        let list = |name: &str| vec![name.to_owned()];
+        let error_text = |enable: &str, config_file: Option<&Path>| {
+            format!("{:#}", chain_options(list(enable), Vec::new(), config_file).unwrap_err())
+        };
+        assert!(error_text("Nonsense", None).contains("unknown admission plugin \"Nonsense\""));
+        assert!(error_text("EventRateLimit", None).contains("needs a configuration"));
+        let header = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n";
+        let limits = "{ apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration, limits: [{ type: Server, qps: 5, burst: 9 }] }";
+        std::fs::write(&file, format!("{header}- name: EventRateLimit\n  configuration: {limits}\n")).unwrap();
+        let options = chain_options(list("EventRateLimit"), list("Priority"), Some(&file)).unwrap();
+        assert_eq!((options.event_limits.len(), options.disable), (1, list("Priority")));
+        std::fs::write(&referenced_file, limits).unwrap();
+        std::fs::write(&file, format!("{header}- {{ name: EventRateLimit, path: events }}\n")).unwrap();
+        assert_eq!(chain_options(list("EventRateLimit"), Vec::new(), Some(&file)).unwrap().event_limits.len(), 1);
+        let write_image_policy = |kubeconfig: &Path| {
+            let policy = format!("{{ imagePolicy: {{ kubeConfigFile: {} }} }}", kubeconfig.display());
+            std::fs::write(&file, format!("{header}- name: ImagePolicyWebhook\n  configuration: {policy}\n")).unwrap();
+        };
+        write_image_policy(&dir.path().join("missing"));
+        assert!(error_text("ImagePolicyWebhook", Some(&file)).contains("plugin ImagePolicyWebhook"));
+        let keys =
+            kybern_authn::pki::ClusterKeys::create(jiff::Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
+        let ca = dir.path().join("ca");
+        std::fs::write(&ca, keys.server_ca.trusted_pem()).unwrap();
+        let cluster = format!("{{ server: 'https://hook.example', certificate-authority: {} }}", ca.display());
+        let users_and_contexts =
+            "users: [{ name: a, user: {} }], contexts: [{ name: a, context: { cluster: a, user: a } }]";
+        let webhook_kubeconfig =
+            format!("{{ clusters: [{{ name: a, cluster: {cluster} }}], {users_and_contexts}, current-context: a }}");
+        std::fs::write(&referenced_file, webhook_kubeconfig).unwrap();
+        write_image_policy(&referenced_file);
+        assert!(chain_options(list("ImagePolicyWebhook"), Vec::new(), Some(&file)).unwrap().image_policy.is_some());
+        let with_pod_security = |enforce: &str| {
+            let type_meta = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+            let text = format!(
+                "{{ {type_meta}, defaults: {{ enforce: {enforce} }}, exemptions: {{ namespaces: [kube-system] }} }}"
+            );
+            std::fs::write(&file, format!("{header}- {{ name: PodSecurity, configuration: {text} }}\n")).unwrap();
+            chain_options(Vec::new(), Vec::new(), Some(&file))
+        };
+        with_pod_security("baseline").unwrap();
+        assert!(
+            format!("{:#}", with_pod_security("strict").unwrap_err())
+                .contains("plugin PodSecurity: defaults.enforce: strict")
+        );
+        std::fs::write(&file, format!("{header}- {{ name: Priority }}\n")).unwrap();
+        assert!(error_text("EventRateLimit", Some(&file)).contains("plugin Priority: takes no configuration"));
+        std::fs::write(&file, "kind: Pod\n").unwrap();
+        assert!(error_text("EventRateLimit", Some(&file)).contains("--admission-control-config-file"));
+    }
+}

@@ -1,0 +1,35 @@
+//! The audit policy, and the settings of the audit log.
+
+use crate::cli::ServerArgs;
+use anyhow::{Context, Result, bail};
+use kybern_apiserver::audit::{LogSettings, Policy};
+use kybern_support::defaults;
+use kybern_support::yaml::read_text;
+use std::path::Path;
+
+/// Returns the audit policy and the log settings, or `None` for `--audit-log-path none`. The limits on age, size and
+/// number of backups cannot be set to 0, so the total size of the log is always bounded.
+pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Policy, LogSettings)>> {
+    let policy = match &args.audit_policy_file {
+        None => Policy::built_in()?,
+        Some(path) => {
+            let context = || format!("--audit-policy-file {}", path.display());
+            Policy::parse(&read_text(path).with_context(context)?).with_context(context)?
+        }
+    };
+    let at_least_one = |flag: &str, value: Option<u32>, default: u32| match value.unwrap_or(default) {
+        0 => bail!("--{flag} 0: must be at least 1; --audit-log-path none turns the log off"),
+        n => Ok(n),
+    };
+    let days = at_least_one("audit-log-maxage", args.audit_log_maxage, defaults::AUDIT_LOG_DAYS)?;
+    let backups = at_least_one("audit-log-maxbackup", args.audit_log_maxbackup, defaults::AUDIT_LOG_BACKUPS)?;
+    let megabytes = at_least_one("audit-log-maxsize", args.audit_log_maxsize, defaults::AUDIT_LOG_MEGABYTES)?;
+    let path = args.audit_log_path.clone().unwrap_or_else(|| data_dir.join(defaults::AUDIT_LOG_PATH));
+    let log = LogSettings {
+        path,
+        max_size: u64::from(megabytes) << 20,
+        max_backups: usize::try_from(backups)?,
+        max_age: jiff::SignedDuration::from_hours(i64::from(days) * 24),
+    };
+    Ok((log.path != Path::new("none")).then_some((policy, log)))
+}

@@ -1,0 +1,161 @@
+//! `kybern agent`: runs a node.
+
+use clap::Args;
+use kybern_node_agent::config::KUBELET_DIR;
+use kybern_support::defaults;
+use std::path::PathBuf;
+
+/// Flags of `kybern agent`. Each is also a key in the configuration file.
+#[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct AgentArgs {
+    /// Configuration file; flags take precedence
+    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE)]
+    #[serde(skip)]
+    pub config: PathBuf,
+    /// URL of a server in the cluster to join, such as https://HOST:6443
+    #[arg(long, short = 's', env = "KYBERN_URL")]
+    pub server: Option<String>,
+    /// Join token for nodes
+    #[arg(long, short = 't', env = "KYBERN_TOKEN", hide_env_values = true)]
+    pub token: Option<String>,
+    #[arg(long, short = 'd')]
+    #[arg(help = defaults::help("Directory for all data", defaults::DATA_DIR))]
+    pub data_dir: Option<PathBuf>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Directory for sockets and mounts", defaults::RUN_DIR))]
+    pub run_dir: Option<PathBuf>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "Directory that pods see as /var/lib/kubelet, with the sockets of plugins and the volumes of CSI drivers",
+        KUBELET_DIR
+    ))]
+    pub kubelet_root_dir: Option<PathBuf>,
+    /// Name of this node [default: the hostname]
+    #[arg(long, env = "KYBERN_NODE_NAME")]
+    pub node_name: Option<String>,
+    /// Address of this node, or an IPv4,IPv6 pair of addresses [default: the source address of the default route]
+    #[arg(long, short = 'i')]
+    pub node_ip: Option<String>,
+    /// Label to register the node with, key=value; may be given several times
+    #[arg(long)]
+    pub node_label: Vec<String>,
+    /// Taint to register the node with, key=value:effect; may be given several times
+    #[arg(long)]
+    pub node_taint: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Cgroup under which pods run", defaults::CGROUP_ROOT))]
+    pub cgroup_root: Option<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Range of pod addresses, as on the servers", defaults::CLUSTER_CIDR))]
+    pub cluster_cidr: Option<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Range of Service addresses, as on the servers", defaults::SERVICE_CIDR))]
+    pub service_cidr: Option<String>,
+    /// Socket of a container runtime (CRI) to use instead of starting containerd
+    #[arg(long)]
+    pub runtime_endpoint: Option<PathBuf>,
+    /// DNS server for names outside the cluster; `none` refuses such queries [default: the servers in /etc/resolv.conf]
+    #[arg(long)]
+    pub upstream_dns: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help("File with registry mirrors, CAs and credentials", defaults::REGISTRIES_FILE))]
+    pub private_registry: Option<PathBuf>,
+    /// Sysctls that pods may set in addition to the safe ones, such as kernel.msg*
+    #[arg(long, value_delimiter = ',')]
+    pub allowed_unsafe_sysctls: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "Directory of static pod manifests",
+        format!("DATA-DIR/{}", defaults::POD_MANIFEST_PATH)
+    ))]
+    pub pod_manifest_path: Option<PathBuf>,
+    /// Resources reserved for the system, such as cpu=500m,memory=1Gi
+    #[arg(long, value_delimiter = ',')]
+    pub system_reserved: Vec<String>,
+    /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides cpu in --system-reserved
+    #[arg(long)]
+    pub reserved_cpus: Option<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "`static` assigns exclusive CPUs to containers of Guaranteed pods that request whole CPUs",
+        defaults::CPU_MANAGER_POLICY
+    ))]
+    pub cpu_manager_policy: Option<String>,
+    /// Options for the CPU manager policy: full-pcpus-only=true, strict-cpu-reservation=true
+    #[arg(long, value_delimiter = ',')]
+    pub cpu_manager_policy_options: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "`Static` allocates the memory of Guaranteed pods from as few NUMA nodes as possible",
+        defaults::MEMORY_MANAGER_POLICY
+    ))]
+    pub memory_manager_policy: Option<String>,
+    /// Memory reserved for the system on each NUMA node, such as 0:memory=1Gi,hugepages-2Mi=4Mi
+    #[arg(long, value_delimiter = ',')]
+    pub reserved_memory: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "Whether pods get CPUs, memory and devices from the same NUMA node: none, best-effort, restricted or \
+         single-numa-node",
+        defaults::TOPOLOGY_MANAGER_POLICY
+    ))]
+    pub topology_manager_policy: Option<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "Scope of the topology manager policy: container or pod",
+        defaults::TOPOLOGY_MANAGER_SCOPE
+    ))]
+    pub topology_manager_scope: Option<String>,
+    /// Options for the topology manager policy: prefer-closest-numa-nodes=true, max-allowable-numa-nodes=16
+    #[arg(long, value_delimiter = ',')]
+    pub topology_manager_policy_options: Vec<String>,
+    /// Thresholds at which pods are evicted, such as memory.available<100Mi,nodefs.available<10%
+    #[arg(long, value_delimiter = ',')]
+    pub eviction_hard: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help(
+        "Disk usage in percent above which unused images are removed; 100 turns this off",
+        defaults::IMAGE_GC_HIGH
+    ))]
+    pub image_gc_high_threshold: Option<u8>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Disk usage in percent at which the removal of images stops", defaults::IMAGE_GC_LOW))]
+    pub image_gc_low_threshold: Option<u8>,
+    #[arg(long, value_name = "POLICY")]
+    #[arg(help = defaults::help(
+        "When a pod needs pull credentials for an image that is already on the node: NeverVerify, \
+         NeverVerifyPreloadedImages (only if the node pulled it), NeverVerifyAllowlistedImages or AlwaysVerify",
+        defaults::IMAGE_VERIFICATION_POLICY
+    ))]
+    pub image_pull_credentials_verification_policy: Option<String>,
+    /// Preloaded images that need no credentials under NeverVerifyAllowlistedImages. Names have no tag, and a trailing
+    /// /* matches a prefix
+    #[arg(long, value_delimiter = ',', value_name = "IMAGES")]
+    pub preloaded_images_verification_allowlist: Vec<String>,
+    /// After a reboot, start pods even if no server is reachable, except StatefulSet pods and pods with volumes that
+    /// only one node may use. Stores pods and their ConfigMaps and Secrets on this machine's disk
+    #[arg(long)]
+    pub offline_restart: bool,
+    /// Built-in components to disable on this node: ingress, image-sharing (layers from other nodes)
+    #[arg(long, value_delimiter = ',')]
+    pub disable: Vec<String>,
+    #[arg(long)]
+    #[arg(help = defaults::help("HTTP port of the Ingress proxy", defaults::INGRESS_HTTP_PORT))]
+    pub ingress_http_port: Option<u16>,
+    #[arg(long)]
+    #[arg(help = defaults::help("HTTPS port of the Ingress proxy", defaults::INGRESS_HTTPS_PORT))]
+    pub ingress_https_port: Option<u16>,
+    /// Port of the kubelet's HTTPS API for metrics and logs, usually 10250; without it, the API is off
+    #[arg(long)]
+    pub kubelet_port: Option<u16>,
+    /// Port of kube-proxy's health check for load balancers, usually 10256; without it, the check is off
+    #[arg(long)]
+    pub kube_proxy_healthz_port: Option<u16>,
+    /// Send traces to this OTLP endpoint, such as http://HOST:4317
+    #[arg(long, env = "KYBERN_OTLP_ENDPOINT")]
+    pub otlp_endpoint: Option<String>,
+    /// Log at debug level
+    #[arg(long)]
+    pub debug: bool,
+}

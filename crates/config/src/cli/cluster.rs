@@ -1,0 +1,45 @@
+//! `kybern status`, `kybern support-bundle` and `kybern upgrade`: commands for the whole cluster.
+
+use clap::Args;
+use kybern_support::kubeconfig;
+use std::path::PathBuf;
+
+/// Flags of `kybern status`.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Wait until the cluster is healthy
+    #[arg(long)]
+    pub wait: bool,
+    /// Maximum time to wait, for example 90s or 10m
+    #[arg(long, default_value = "10m")]
+    pub timeout: String,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// Flags of `kybern support-bundle`.
+#[derive(Debug, Args)]
+pub struct SupportBundleArgs {
+    /// Archive to create [default: kybern-support-TIME.tar.gz]
+    #[arg(long, short = 'o')]
+    pub output: Option<PathBuf>,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// Flags of `kybern upgrade`.
+#[derive(Debug, Args)]
+pub struct UpgradeArgs {
+    /// The new version: a binary, a .deb file, or a version of the Debian package that the machines' package managers
+    /// can install
+    #[arg(long)]
+    pub to: String,
+    /// Only show what would be upgraded, and what blocks the upgrade
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Kubeconfig of an administrator, from a server
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}

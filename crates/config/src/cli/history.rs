@@ -1,0 +1,44 @@
+//! `kybern history`: the past states of an object.
+
+use super::SnapshotSecretArgs;
+use clap::{Args, ValueEnum};
+use kybern_support::defaults;
+use kybern_support::kubeconfig;
+use std::path::{Path, PathBuf};
+
+/// Flags of `kybern history`.
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// The object, KIND/NAME, for example deployment/web or widgets.example.org/w
+    pub object: String,
+    /// Namespace of the object
+    #[arg(long, short = 'n', default_value = "default")]
+    pub namespace: String,
+    /// Print the object as it was at this revision, instead of its changes
+    #[arg(long)]
+    pub revision: Option<u64>,
+    /// Output format [default: text; for --revision: yaml]
+    #[arg(long, short = 'o')]
+    pub output: Option<OutputFormat>,
+    /// Also use the snapshots in this directory, which go back further than the servers' in-memory history
+    #[arg(long, value_name = "DIRECTORY")]
+    pub from_snapshots: Option<PathBuf>,
+    /// The passphrase or key of the snapshots.
+    #[command(flatten)]
+    pub secret: SnapshotSecretArgs,
+    /// Audit log of this server, used to find the user and request ID of each change
+    #[arg(long, value_name = "FILE", default_value_os_t = Path::new(defaults::DATA_DIR).join(defaults::AUDIT_LOG_PATH))]
+    pub audit_log: PathBuf,
+    /// Kubeconfig of a user who may read the object
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// The format of printed objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    /// YAML.
+    Yaml,
+    /// JSON.
+    Json,
+}

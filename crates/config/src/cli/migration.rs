@@ -1,0 +1,58 @@
+//! `kybern import` and `kybern export`: migration to and from Kubernetes clusters.
+
+use super::SnapshotSecretArgs;
+use clap::Args;
+use kybern_support::defaults;
+use kybern_support::kubeconfig;
+use std::path::PathBuf;
+
+/// Flags of `kybern import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// Snapshot file of the old cluster's etcd, or the URL of that etcd, such as https://HOST:2379
+    #[arg(long, value_name = "URL|SNAPSHOT")]
+    pub from_etcd: String,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// CA that signed etcd's certificate
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// EncryptionConfiguration file of the old cluster, if it encrypts Secrets
+    #[arg(long, value_name = "FILE")]
+    pub encryption_provider_config: Option<PathBuf>,
+    /// Private key that signed the old cluster's service account tokens, to keep them valid
+    #[arg(long, value_name = "FILE")]
+    pub service_account_key: Option<PathBuf>,
+    /// CA that signed the old cluster's client certificates, to keep them valid
+    #[arg(long, value_name = "FILE")]
+    pub certificate_authority: Option<PathBuf>,
+    /// Data directory of this server, which must not hold a cluster
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Only print what would be imported
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// Flags of `kybern export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// File to write; an existing one is replaced
+    pub file: PathBuf,
+    /// Also export Secrets, in plain text
+    #[arg(long)]
+    pub include_secrets: bool,
+    /// Export this Kybern snapshot instead of the running cluster
+    #[arg(long, value_name = "FILE")]
+    pub from_snapshot: Option<PathBuf>,
+    /// The passphrase or key of that snapshot.
+    #[command(flatten)]
+    pub secret: SnapshotSecretArgs,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}

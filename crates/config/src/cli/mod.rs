@@ -1,0 +1,448 @@
+//! The command line. Commands and flags that also exist in k3s have the same names as in k3s.
+
+mod agent;
+mod bench;
+mod cluster;
+mod history;
+mod machine;
+mod migration;
+mod server;
+mod snapshot;
+
+pub use agent::AgentArgs;
+pub use bench::{BenchCommand, HollowArgs, RuntimeArgs, TrafficCommand};
+use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
+pub use cluster::{StatusArgs, SupportBundleArgs, UpgradeArgs};
+pub use history::{HistoryArgs, OutputFormat};
+use kybern_support::defaults;
+use kybern_support::kubeconfig;
+pub use machine::{CheckArgs, ConfigCommand, RoleCommandArgs, UninstallArgs};
+pub use migration::{ExportArgs, ImportArgs};
+pub use server::{RecoverArgs, ServerArgs, ServerCommand, ServerSubcommand};
+pub use snapshot::{SnapshotCommand, SnapshotDiffArgs, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
+use std::ffi::OsString;
+use std::net::SocketAddrV4;
+use std::path::PathBuf;
+
+/// A Kubernetes-compatible cluster in one binary.
+#[derive(Debug, Parser)]
+#[command(
+    name = "kybern",
+    version,
+    about,
+    max_term_width = 100,
+    arg_required_else_help = true,
+    args_override_self = true
+)]
+pub struct Cli {
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a server: a member of the replicated store with the API server, controllers and scheduler
+    Server(Box<ServerCommand>),
+    /// Run a node: the containers, network, Services and DNS of one machine
+    Agent(Box<AgentArgs>),
+    /// Create and manage development clusters on this machine, with network namespaces as hosts
+    #[command(subcommand)]
+    Dev(DevCommand),
+    /// Import, list and remove container images on nodes
+    #[command(subcommand)]
+    Image(ImageCommand),
+    /// Create, list and delete join tokens
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Back up the cluster, and restore it
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Show who changed an object, when, and which fields
+    History(HistoryArgs),
+    /// Create a cluster with the objects of a Kubernetes cluster (kubeadm, k3s). Start the server afterwards
+    Import(Box<ImportArgs>),
+    /// Write the cluster's objects to an etcd snapshot that a Kubernetes cluster can restore
+    Export(ExportArgs),
+    /// Create kubeconfigs for users
+    #[command(subcommand)]
+    Kubeconfig(KubeconfigCommand),
+    /// List, check, rotate and revoke the cluster's certificates
+    #[command(subcommand)]
+    Certificate(CertificateCommand),
+    /// Rotate the key that encrypts Secrets at rest
+    #[command(subcommand)]
+    SecretsEncrypt(SecretsEncryptCommand),
+    /// Check the permissions of users
+    #[command(subcommand)]
+    Auth(AuthCommand),
+    /// Check whether this machine can run a server or an agent, and suggest a fix for each problem
+    Check(CheckArgs),
+    /// Show and check the settings of this machine's services
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Show the state of the cluster. The exit code is 1 if it is not healthy
+    Status(StatusArgs),
+    /// Diagnose problems with the cluster and its network, and check this server's security
+    Doctor(DoctorArgs),
+    /// Write an archive with the state of the cluster and of this machine, without secrets
+    SupportBundle(SupportBundleArgs),
+    /// Diagnose the cluster's network
+    #[command(subcommand)]
+    Net(NetCommand),
+    /// Run this machine's kubectl with the administrator's kubeconfig
+    #[command(disable_help_flag = true)]
+    Kubectl {
+        /// Arguments to pass to kubectl
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+    /// Print a completion script for a shell, for example: source <(kybern completion bash)
+    Completion {
+        /// Shell
+        shell: Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// Directory to write to, which must exist
+        directory: PathBuf,
+    },
+    /// Install a new version on all servers and nodes, one at a time. Containers keep running
+    Upgrade(UpgradeArgs),
+    /// Remove Kybern from this machine: services, containers, pod network, data and the binary
+    Uninstall(UninstallArgs),
+    /// Print the version, and the supported version of Kubernetes
+    Version,
+    /// Run benchmarks
+    #[command(subcommand)]
+    Bench(BenchCommand),
+}
+
+impl Command {
+    /// Returns the exit code to use if the command fails.
+    pub fn failure_exit_code(&self) -> u8 {
+        // `snapshot diff` follows diff(1), which exits with 1 for differences and 2 for errors.
+        if matches!(self, Self::Snapshot(SnapshotCommand::Diff(_))) { 2 } else { 1 }
+    }
+}
+
+/// Selects a dev cluster.
+#[derive(Debug, Args, Clone)]
+pub struct DevClusterArgs {
+    /// Name of the cluster
+    #[arg(long, default_value = "dev")]
+    pub name: String,
+}
+
+/// Selects a host of a dev cluster.
+#[derive(Debug, Args, Clone)]
+pub struct DevHostArgs {
+    /// Host, for example server-1
+    pub host: String,
+    /// The host's cluster.
+    #[command(flatten)]
+    pub cluster: DevClusterArgs,
+}
+
+/// `kybern dev`
+#[derive(Debug, Subcommand)]
+pub enum DevCommand {
+    /// Create a cluster, or start an existing one
+    Create {
+        /// Number of servers
+        #[arg(long, default_value_t = 3)]
+        servers: usize,
+        /// Number of nodes
+        #[arg(long, default_value_t = 2)]
+        nodes: usize,
+        /// The cluster to create.
+        #[command(flatten)]
+        cluster: DevClusterArgs,
+        /// Don't wait until everything is ready
+        #[arg(long)]
+        no_wait: bool,
+        /// Additional arguments for the servers and agents.
+        #[command(flatten)]
+        extra: DevExtraArgs,
+    },
+    /// Delete a cluster and all its data
+    Delete(DevClusterArgs),
+    /// List clusters and their hosts
+    List,
+    /// Print the path of the kubeconfig
+    Kubeconfig(DevClusterArgs),
+    /// Stop a host's server or agent. Without a host, stop the whole cluster until the next `create`
+    Stop {
+        /// Host, for example server-1
+        host: Option<String>,
+        /// The host's cluster.
+        #[command(flatten)]
+        cluster: DevClusterArgs,
+    },
+    /// Start a host's stopped server or agent
+    Start(DevHostArgs),
+    /// Kill a host's server or agent with SIGKILL; it is restarted automatically
+    Kill(DevHostArgs),
+    /// Simulate a power failure: remove a host's containers, mounts and network, but keep its disk. Use `start` to turn
+    /// it on
+    Poweroff(DevHostArgs),
+    /// Disconnect a host from the network
+    Cut(DevHostArgs),
+    /// Reconnect a host to the network
+    Heal(DevHostArgs),
+    /// Run the background process of a cluster
+    #[command(hide = true)]
+    Daemon(DevClusterArgs),
+}
+
+/// Additional arguments for the servers and agents of a dev cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, serde::Serialize, serde::Deserialize)]
+pub struct DevExtraArgs {
+    /// Additional argument for every server; may be given several times
+    #[arg(long = "server-arg", value_name = "ARGUMENT", allow_hyphen_values = true)]
+    pub server: Vec<String>,
+    /// Additional argument for every node's agent, for example --node-arg=--offline-restart; may be given several times
+    #[arg(long = "node-arg", value_name = "ARGUMENT", allow_hyphen_values = true)]
+    pub node: Vec<String>,
+    /// Give hosts, pods and Services IPv6 addresses as well
+    #[arg(long)]
+    #[serde(default)]
+    pub dual_stack: bool,
+}
+
+/// `kybern image`
+#[derive(Debug, Subcommand)]
+pub enum ImageCommand {
+    /// Import an image on every node of a dev cluster, or into one containerd. Nodes of other clusters also import
+    /// archives from the directory `images` in their data directory
+    Import {
+        /// Archive (docker save, OCI layout), directory (OCI layout), or the name of an image in this machine's Docker
+        file: PathBuf,
+        /// The nodes that get the image.
+        #[command(flatten)]
+        node_args: ImageNodeArgs,
+    },
+    /// List the nodes' images
+    #[command(visible_alias = "ls")]
+    List {
+        /// The nodes whose images are listed.
+        #[command(flatten)]
+        node_args: ImageNodeArgs,
+    },
+    /// Remove images by name or ID
+    Rm {
+        /// Names or IDs
+        #[arg(required = true)]
+        images: Vec<String>,
+        /// The nodes from which images are removed.
+        #[command(flatten)]
+        node_args: ImageNodeArgs,
+    },
+    /// Remove all images that no container uses
+    Prune {
+        /// The nodes from which images are removed.
+        #[command(flatten)]
+        node_args: ImageNodeArgs,
+    },
+}
+
+/// Selects all nodes of a dev cluster, or one containerd.
+#[derive(Debug, Args)]
+pub struct ImageNodeArgs {
+    /// The dev cluster.
+    #[command(flatten)]
+    pub cluster: DevClusterArgs,
+    /// Use only the containerd at this socket, on a machine that is itself a node
+    #[arg(long)]
+    pub containerd: Option<PathBuf>,
+}
+
+/// `kybern token`
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create a join token and print it
+    Create {
+        /// Role that the token is valid for: server or agent
+        #[arg(long, default_value = "agent")]
+        role: String,
+        /// Time until the token expires, for example 24h or 7d
+        #[arg(long, default_value = "24h")]
+        ttl: String,
+        /// Data directory of this server
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+        data_dir: PathBuf,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+    /// List the join tokens, without their secrets
+    #[command(visible_alias = "ls")]
+    List {
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+    /// Delete join tokens so that they can no longer be used. Servers and nodes that have already joined are not
+    /// affected
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// IDs as shown by `kybern token list`, or complete tokens
+        #[arg(required = true)]
+        tokens: Vec<String>,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}
+
+/// Flags of `kybern doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Check only this server's security, as in the CIS benchmark
+    #[arg(long)]
+    pub security: bool,
+    /// Data directory of this server
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// `kybern net`
+#[derive(Debug, Subcommand)]
+pub enum NetCommand {
+    /// Check from every node whether pods can reach pods, Services and DNS. Shows the cause and a fix for each failure
+    Check {
+        /// Also connect to this address outside the cluster, ADDRESS:PORT
+        #[arg(long)]
+        outside: Option<SocketAddrV4>,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}
+
+/// `kybern kubeconfig`
+#[derive(Debug, Subcommand)]
+pub enum KubeconfigCommand {
+    /// Create a certificate for a user, and print a kubeconfig with it
+    Create {
+        /// Name of the user
+        user: String,
+        /// Group of the user; may be given several times
+        #[arg(long = "group")]
+        groups: Vec<String>,
+        /// Time until the certificate expires, for example 24h or 90d
+        #[arg(long, default_value = "365d")]
+        expires: String,
+        /// Write the kubeconfig to this file (mode 600) instead of printing it
+        #[arg(long, short = 'o')]
+        output: Option<PathBuf>,
+        /// Allow user and group names that begin with system:
+        #[arg(long)]
+        reserved: bool,
+        /// Data directory of this server
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+        data_dir: PathBuf,
+        /// Kubeconfig from which the cluster's address is taken
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}
+
+/// `kybern certificate`
+#[derive(Debug, Subcommand)]
+pub enum CertificateCommand {
+    /// List the cluster's CAs
+    List {
+        /// Data directory of this server
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+        data_dir: PathBuf,
+    },
+    /// Fail if a CA expires soon
+    Check {
+        /// Remaining lifetime below which the check fails, for example 90d
+        #[arg(long, default_value = "90d")]
+        within: String,
+        /// Data directory of this server
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+        data_dir: PathBuf,
+    },
+    /// Renew the certificates of all servers and nodes while the cluster is running
+    Rotate(RotateArgs),
+    /// Replace all CAs and certificates while the cluster is running. There are three steps: trust the new CAs, reissue
+    /// all certificates, and remove the old CAs. Give users new kubeconfigs before the last step
+    RotateCa {
+        /// Minimum duration of each of the three steps, for clients that read the CAs only occasionally
+        #[arg(long, default_value = "10m")]
+        pause: String,
+        /// The cluster.
+        #[command(flatten)]
+        args: RotateArgs,
+    },
+    /// Reject a client certificate from now on, on all servers
+    Revoke {
+        /// PEM file with the certificate, or its SHA-256 fingerprint (X509SHA256=... in the audit log)
+        certificate: String,
+        /// Reason to record
+        #[arg(long, default_value = "leaked")]
+        reason: String,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}
+
+/// `kybern secrets-encrypt`
+#[derive(Debug, Subcommand)]
+pub enum SecretsEncryptCommand {
+    /// Replace the key that encrypts Secrets and re-encrypt them while the cluster is running
+    RotateKeys {
+        /// Minimum duration of each of the three steps. Servers need the old key for up to five minutes of history
+        #[arg(long, default_value = "10m")]
+        pause: String,
+        /// The cluster.
+        #[command(flatten)]
+        args: RotateArgs,
+    },
+}
+
+/// Selects the cluster whose certificates or keys are replaced.
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    /// Data directory of this server
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Kubeconfig of an administrator; its certificate is renewed too
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// `kybern auth`
+#[derive(Debug, Subcommand)]
+pub enum AuthCommand {
+    /// Show whether a user is allowed to do something, and which binding allows it
+    Why {
+        /// Name of the user
+        user: String,
+        /// Verb, for example list
+        verb: String,
+        /// Resource (pods, deploy, pods/log, widgets.example.org) or a path (/metrics)
+        resource: String,
+        /// Group of the user; may be given several times
+        #[arg(long = "group")]
+        groups: Vec<String>,
+        /// Namespace; without it, all namespaces
+        #[arg(long, short = 'n', default_value = "")]
+        namespace: String,
+        /// Name of the object; without it, all objects
+        #[arg(long, default_value = "")]
+        name: String,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}

@@ -1,0 +1,245 @@
+//! `kybern server`: runs a server, or manages the servers of the cluster.
+
+use clap::{Args, Subcommand};
+use kybern_authn::pki::PRIVATE_FILE_MODE;
+use kybern_backup::snapshot::directory;
+use kybern_support::defaults;
+use kybern_support::kubeconfig;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+/// `kybern server`
+#[derive(Debug, Args)]
+pub struct ServerCommand {
+    /// Without a subcommand, a server is run.
+    #[command(subcommand)]
+    pub subcommand: Option<ServerSubcommand>,
+    /// The server's flags.
+    #[command(flatten)]
+    pub args: ServerArgs,
+}
+
+/// Commands that manage the cluster's servers.
+#[derive(Debug, Subcommand)]
+pub enum ServerSubcommand {
+    /// List the cluster's servers
+    List {
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+    /// Remove a server from the cluster permanently
+    Remove {
+        /// Name or ID of the server
+        server: String,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+    /// After the permanent loss of quorum, create a new cluster from the data of this stopped server
+    Recover(RecoverArgs),
+}
+
+/// Flags of `kybern server recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Data directory of this server
+    #[arg(long, short = 'd', value_name = "DIRECTORY", default_value = defaults::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Data directory of another server, or a copy of it. Recovery fails if its data is newer; may be given several
+    /// times
+    #[arg(long, value_name = "DIRECTORY")]
+    pub compare: Vec<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+}
+
+/// Flags of `kybern server`. Each is also a key in the configuration file.
+#[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct ServerArgs {
+    /// Configuration file; flags take precedence
+    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE, value_name = "FILE")]
+    #[serde(skip)]
+    pub config: PathBuf,
+    /// Create a new cluster. This is the default without --server; the flag is accepted so that scripts keep working
+    #[arg(long)]
+    pub cluster_init: bool,
+    /// URL of a server in the cluster to join, such as https://HOST:6443
+    #[arg(long, short = 's', env = "KYBERN_URL", value_name = "URL")]
+    pub server: Option<String>,
+    /// Run as a witness, which votes and stores the Raft log but no objects, so that a cluster with two other servers
+    /// survives the loss of either one. Requires --server
+    #[arg(long)]
+    pub witness: bool,
+    /// Join token for servers. On the first server: the token that other servers will join with, or only its ID.SECRET
+    /// part
+    #[arg(long, short = 't', env = "KYBERN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub token: Option<String>,
+    /// On the first server: the token that nodes will join with, or only its ID.SECRET part
+    #[arg(long, env = "KYBERN_AGENT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub agent_token: Option<String>,
+    #[arg(long, short = 'd', value_name = "DIRECTORY")]
+    #[arg(help = defaults::help("Directory for all data", defaults::DATA_DIR))]
+    pub data_dir: Option<PathBuf>,
+    /// Name of this server [default: the hostname]
+    #[arg(long, env = "KYBERN_NODE_NAME", value_name = "NAME")]
+    pub node_name: Option<String>,
+    /// Address at which the other servers and the nodes reach this server [default: the source address of the default
+    /// route]
+    #[arg(long, short = 'i', value_name = "ADDRESS")]
+    pub node_ip: Option<String>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Port of the API", defaults::API_PORT))]
+    pub https_listen_port: Option<u16>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Port for replication traffic between servers", defaults::PEER_PORT))]
+    pub peer_port: Option<u16>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Interval between the Raft leader's heartbeats, from 10ms to 1s. Use the same value on every server",
+        defaults::HEARTBEAT_INTERVAL
+    ))]
+    pub heartbeat_interval: Option<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Time without contact after which the Raft leader loses leadership, from three heartbeat intervals to 10s. \
+         Raise it on every server for slow links and disks",
+        defaults::ELECTION_TIMEOUT
+    ))]
+    pub election_timeout: Option<String>,
+    /// Address and port of the etcd API, for example 0.0.0.0:2379. Without this flag, the etcd API is off
+    #[arg(long, value_name = "ADDRESS")]
+    pub etcd_listen: Option<SocketAddr>,
+    /// Additional name or address for the server's certificate; may be given several times
+    #[arg(long, value_name = "NAME")]
+    pub tls_san: Vec<String>,
+    /// Virtual IP for the API: an unused address in the servers' network, which the leader takes over. Use the same
+    /// address on every server
+    #[arg(long, value_name = "ADDRESS")]
+    pub vip: Option<IpAddr>,
+    #[arg(long, value_name = "NETWORK")]
+    #[arg(help = defaults::help("Range of pod addresses, or an IPv4,IPv6 pair of ranges", defaults::CLUSTER_CIDR))]
+    pub cluster_cidr: Option<String>,
+    #[arg(long, value_name = "NETWORK")]
+    #[arg(help = defaults::help("Range of Service addresses, or an IPv4,IPv6 pair of ranges", defaults::SERVICE_CIDR))]
+    pub service_cidr: Option<String>,
+    #[arg(long, short = 'o', value_name = "FILE")]
+    #[arg(help = defaults::help("File for the administrator's kubeconfig", kubeconfig::DEFAULT_PATH))]
+    pub write_kubeconfig: Option<PathBuf>,
+    #[arg(long, value_name = "MODE")]
+    #[arg(help = defaults::help(
+        "Mode of the kubeconfig file, for example 640 to let its group read it",
+        format!("{PRIVATE_FILE_MODE:o}")
+    ))]
+    pub write_kubeconfig_mode: Option<String>,
+    /// KubeSchedulerConfiguration file: profiles, plugins and their arguments
+    #[arg(long, value_name = "FILE")]
+    pub kube_scheduler_config: Option<PathBuf>,
+    /// AuthenticationConfiguration file: OpenID Connect issuers, and how their users are named
+    #[arg(long, value_name = "FILE")]
+    pub authentication_config: Option<PathBuf>,
+    /// Kubeconfig of a webhook that authenticates tokens that the cluster does not recognize
+    #[arg(long, value_name = "FILE")]
+    pub authentication_token_webhook_config_file: Option<PathBuf>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help("How long responses of the token webhook are cached", defaults::TOKEN_CACHE_TTL))]
+    pub authentication_token_webhook_cache_ttl: Option<String>,
+    /// AuthorizationConfiguration file: the authorizers and their order
+    #[arg(long, value_name = "FILE")]
+    pub authorization_config: Option<PathBuf>,
+    /// Kubeconfig of a webhook that authorizes requests that no role allows
+    #[arg(long, value_name = "FILE")]
+    pub authorization_webhook_config_file: Option<PathBuf>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "How long \"allowed\" responses of the authorization webhook are cached",
+        format!("{:#}", defaults::AUTHORIZED_TTL)
+    ))]
+    pub authorization_webhook_cache_authorized_ttl: Option<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "How long denials from the authorization webhook are cached",
+        format!("{:#}", defaults::UNAUTHORIZED_TTL)
+    ))]
+    pub authorization_webhook_cache_unauthorized_ttl: Option<String>,
+    /// EncryptionConfiguration file: the key management service (KMS v2) that encrypts the cluster's keys on this
+    /// server's disk
+    #[arg(long, value_name = "FILE")]
+    pub encryption_provider_config: Option<PathBuf>,
+    /// Audit policy file (audit.k8s.io/v1 Policy): which requests are logged, and in how much detail [default: Metadata
+    /// for all but health checks, discovery and routine requests]
+    #[arg(long, value_name = "FILE")]
+    pub audit_policy_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    #[arg(help = defaults::help(
+        "Path of the audit log; none turns it off",
+        format!("{} in the data directory", defaults::AUDIT_LOG_PATH)
+    ))]
+    pub audit_log_path: Option<PathBuf>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Number of days to keep rotated audit logs", defaults::AUDIT_LOG_DAYS))]
+    pub audit_log_maxage: Option<u32>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Number of rotated audit logs to keep", defaults::AUDIT_LOG_BACKUPS))]
+    pub audit_log_maxbackup: Option<u32>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Size at which the audit log is rotated, in megabytes", defaults::AUDIT_LOG_MEGABYTES))]
+    pub audit_log_maxsize: Option<u32>,
+    #[arg(long, value_name = "SCHEDULE")]
+    #[arg(help = defaults::help(
+        "Cron schedule, in UTC, on which this server saves a snapshot of the cluster; none turns scheduled snapshots \
+         off",
+        defaults::SNAPSHOT_SCHEDULE
+    ))]
+    pub snapshot_schedule: Option<String>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Number of scheduled snapshots to keep", defaults::SNAPSHOT_RETENTION))]
+    pub snapshot_retention: Option<u32>,
+    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(help = defaults::help(
+        "Directory for scheduled snapshots",
+        format!("{} in the data directory", directory::DEFAULT_DIR_NAME)
+    ))]
+    pub snapshot_dir: Option<PathBuf>,
+    /// S3 configuration file: scheduled snapshots are copied to this bucket, with the same retention per server
+    #[arg(long, value_name = "FILE")]
+    pub snapshot_s3_config: Option<PathBuf>,
+    /// Admission plugins to enable in addition to the default ones
+    #[arg(long, value_delimiter = ',', value_name = "PLUGINS")]
+    pub enable_admission_plugins: Vec<String>,
+    /// Admission plugins to disable
+    #[arg(long, value_delimiter = ',', value_name = "PLUGINS")]
+    pub disable_admission_plugins: Vec<String>,
+    /// AdmissionConfiguration file: settings of admission plugins
+    #[arg(long, value_name = "FILE")]
+    pub admission_control_config_file: Option<PathBuf>,
+    /// Kubeconfig of a webhook that also receives every audit event
+    #[arg(long, value_name = "FILE")]
+    pub audit_webhook_config_file: Option<PathBuf>,
+    /// Built-in components to disable: ingress (the IngressClass), servicelb (addresses of load balancers),
+    /// local-storage (the StorageClass), coredns (the Service kube-dns), metrics-server (the resource metrics API).
+    /// Existing classes are not deleted. The names that k3s uses are accepted too. Any other name disables the file
+    /// with this name in the manifests directory
+    #[arg(long, value_delimiter = ',', value_name = "PART")]
+    pub disable: Vec<String>,
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOLEAN")]
+    #[arg(help = defaults::help(
+        "Serve the console, a web page at https://SERVER:6443/console",
+        defaults::CONSOLE_ENABLED
+    ))]
+    pub console: Option<bool>,
+    /// OpenID Connect client ID of the console. It must be an audience of an issuer in --authentication-config
+    #[arg(long, value_name = "ID")]
+    pub console_oidc_client_id: Option<String>,
+    /// Port for object state metrics that are compatible with kube-state-metrics; without it, they are off
+    #[arg(long, value_name = "NUMBER")]
+    pub kube_state_metrics_port: Option<u16>,
+    /// Send traces to this OTLP endpoint, such as http://HOST:4317
+    #[arg(long, env = "KYBERN_OTLP_ENDPOINT", value_name = "URL")]
+    pub otlp_endpoint: Option<String>,
+    /// Log at debug level
+    #[arg(long)]
+    pub debug: bool,
+}

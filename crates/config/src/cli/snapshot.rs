@@ -1,0 +1,159 @@
+//! `kybern snapshot`: backup and restore.
+
+use clap::{Args, Subcommand};
+use kybern_backup::snapshot::directory;
+use kybern_support::defaults;
+use kybern_support::kubeconfig;
+use std::path::{Path, PathBuf};
+
+/// `kybern snapshot`
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Save a snapshot of the running cluster: all objects, CAs and keys. Without a passphrase or key, the snapshot is
+    /// encrypted with the cluster's recovery key
+    Save(SnapshotSaveArgs),
+    /// List the snapshots in a directory or bucket, newest first
+    #[command(visible_alias = "ls")]
+    List(SnapshotLocationArgs),
+    /// Download a snapshot from a bucket
+    Download {
+        /// Name of the snapshot, as `kybern snapshot list` shows it
+        name: String,
+        /// S3 configuration file for the bucket
+        #[arg(long, value_name = "FILE")]
+        s3_config: PathBuf,
+        /// The directory to download to.
+        #[command(flatten)]
+        dir: SnapshotDirArgs,
+    },
+    /// Check whether a snapshot is complete and undamaged. With its passphrase or key, also check its content
+    Verify {
+        /// Snapshot file
+        file: PathBuf,
+        /// The snapshot's passphrase or key.
+        #[command(flatten)]
+        secret: SnapshotSecretArgs,
+    },
+    /// Restore a snapshot on this machine, which becomes the first server of a new cluster. Start the server afterwards
+    Restore {
+        /// Snapshot file
+        file: PathBuf,
+        /// The snapshot's passphrase or key.
+        #[command(flatten)]
+        secret: SnapshotSecretArgs,
+        /// Data directory of this server, which must not hold a cluster
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+        data_dir: PathBuf,
+    },
+    /// Delete all but the newest snapshots of each cluster in a directory or bucket
+    Prune {
+        /// Number of snapshots to keep
+        #[arg(long, default_value_t = 5)]
+        keep: usize,
+        /// The directory or bucket.
+        #[command(flatten)]
+        location: SnapshotLocationArgs,
+    },
+    /// Print one object of a snapshot as YAML
+    Extract {
+        /// Snapshot file
+        file: PathBuf,
+        /// The object, KIND/NAME, for example deployment/web or widgets.example.org/w
+        object: String,
+        /// Namespace of the object
+        #[arg(long, short = 'n', default_value = "default")]
+        namespace: String,
+        /// The snapshot's passphrase or key.
+        #[command(flatten)]
+        secret: SnapshotSecretArgs,
+    },
+    /// Show what has changed since a snapshot. The exit code is 0 if nothing differs, 1 if something does, and 2 on
+    /// error
+    Diff(SnapshotDiffArgs),
+    /// Print the cluster's recovery key, which decrypts its scheduled snapshots. Store it outside the cluster
+    Key {
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+}
+
+/// Flags of `kybern snapshot save`.
+#[derive(Debug, Args)]
+pub struct SnapshotSaveArgs {
+    /// File to write; an existing one is replaced [default: a new file in --dir]
+    pub file: Option<PathBuf>,
+    /// The directory for new snapshots.
+    #[command(flatten)]
+    pub dir: SnapshotDirArgs,
+    /// The snapshot's passphrase or key.
+    #[command(flatten)]
+    pub secret: SnapshotSecretArgs,
+    /// S3 configuration file: also copy the snapshot to this bucket
+    #[arg(long, value_name = "FILE")]
+    pub s3_config: Option<PathBuf>,
+    /// Save only this server's copy of the data, for when the cluster has lost quorum. The server may be running or
+    /// stopped. The latest writes may be missing
+    #[arg(long)]
+    pub local: bool,
+    /// Data directory of this server, for --local
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// Flags of `kybern snapshot diff`.
+#[derive(Debug, Args)]
+pub struct SnapshotDiffArgs {
+    /// Snapshot file
+    pub file: PathBuf,
+    /// Show the changed lines of these objects, KIND or KIND/NAME, for example deployment/web or widgets.example.org
+    pub object: Option<String>,
+    /// Only compare objects in this namespace [default: all; for KIND/NAME: default]
+    #[arg(long, short = 'n')]
+    pub namespace: Option<String>,
+    /// Compare with this later snapshot instead of the running cluster
+    #[arg(long, value_name = "FILE")]
+    pub to: Option<PathBuf>,
+    /// Also compare the status of objects
+    #[arg(long)]
+    pub status: bool,
+    /// The snapshot's passphrase or key.
+    #[command(flatten)]
+    pub secret: SnapshotSecretArgs,
+    /// Kubeconfig of an administrator
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// Selects a directory of snapshots.
+#[derive(Debug, Args)]
+pub struct SnapshotDirArgs {
+    /// Directory in which snapshots are stored
+    #[arg(long, default_value_os_t = Path::new(defaults::DATA_DIR).join(directory::DEFAULT_DIR_NAME))]
+    pub dir: PathBuf,
+}
+
+/// Selects a directory or a bucket of snapshots.
+#[derive(Debug, Args)]
+pub struct SnapshotLocationArgs {
+    /// The directory.
+    #[command(flatten)]
+    pub dir: SnapshotDirArgs,
+    /// S3 configuration file: use this bucket instead of the directory
+    #[arg(long, value_name = "FILE")]
+    pub s3_config: Option<PathBuf>,
+}
+
+/// The passphrase or key of a snapshot.
+#[derive(Debug, Args)]
+pub struct SnapshotSecretArgs {
+    /// File that contains the snapshot's passphrase
+    #[arg(long, value_name = "FILE", conflicts_with = "key_file")]
+    pub passphrase_file: Option<PathBuf>,
+    /// File that contains the snapshot's encryption key
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+}

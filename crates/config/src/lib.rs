@@ -1,0 +1,400 @@
+//! The configuration: flags take precedence over the configuration file, which takes precedence over the defaults. All
+//! values are validated and typed.
+
+mod addresses;
+mod admission;
+mod audit;
+pub mod cli;
+mod components;
+mod console;
+pub mod data_dir;
+mod election_timing;
+mod encryption;
+mod external;
+mod file;
+mod k3s_keys;
+mod list_values;
+pub mod lists;
+mod resource_managers;
+pub mod settings;
+mod snapshots;
+mod suggestion;
+mod unused;
+mod webhooks;
+
+pub use components::Component;
+pub use encryption::EncryptionProvider;
+pub use external::ExternalConfig;
+pub use file::file_keys;
+pub use snapshots::SnapshotConfig;
+pub use unused::missing_config_file;
+pub use webhooks::webhook_client;
+
+use crate::cli::{AgentArgs, ServerArgs};
+use addresses::{
+    POD_CIDR_FLAG, SERVICE_CIDR_FLAG, node_name, own_addresses, parse_cidrs, parse_upstream_dns, validate_vip,
+};
+use anyhow::{Context, Result, bail};
+use components::{component_warnings, parse_components, skipped_components, split_components_and_manifests};
+use kybern_api::meta::names;
+use kybern_api::net::ClusterCidrs;
+use kybern_apiserver::audit::{LogSettings, Policy};
+use kybern_node_agent::config::KUBELET_DIR;
+use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
+use kybern_raftstore::node::ElectionTiming;
+use kybern_support::defaults;
+use kybern_support::telemetry::TelemetryConfig;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+/// The configuration of a server.
+#[derive(Debug, Clone)]
+pub struct ServerConfig {
+    /// URL of the cluster to join. If `None`, the server creates a new cluster.
+    pub join_url: Option<String>,
+    /// True if this server is a witness, which votes and stores the Raft log but no objects.
+    pub is_witness: bool,
+    /// The token that this server joins with. On the first server, this is instead the token that other servers may
+    /// join with.
+    pub token: Option<String>,
+    /// On the first server, the token that nodes may join with.
+    pub agent_token: Option<String>,
+    /// Data directory.
+    pub data_dir: PathBuf,
+    /// Name of this server.
+    pub name: String,
+    /// Address at which the other servers and the nodes reach this server.
+    pub address: Ipv4Addr,
+    /// Port of the API.
+    pub api_port: u16,
+    /// Port for replication traffic.
+    pub peer_port: u16,
+    /// The heartbeat interval and election timeout of Raft.
+    pub election_timing: ElectionTiming,
+    /// Listen address of the etcd API. If `None`, the etcd API is off.
+    pub etcd_listen: Option<SocketAddr>,
+    /// Additional names for the server's certificate.
+    pub sans: Vec<String>,
+    /// The virtual IP of the API, which is assigned to whichever server is the leader.
+    pub vip: Option<IpAddr>,
+    /// Range of pod addresses.
+    pub cluster_cidr: ClusterCidrs,
+    /// Range of Service addresses.
+    pub service_cidr: ClusterCidrs,
+    /// Path of the administrator's kubeconfig.
+    pub kubeconfig: PathBuf,
+    /// File mode of the kubeconfig. If `None`, an existing file keeps its mode, and a new file gets mode 600.
+    pub kubeconfig_mode: Option<u32>,
+    /// The scheduler's profiles.
+    pub scheduler: kybern_scheduler::Settings,
+    /// Admission plugins and their settings.
+    pub admission: kybern_admission::ChainOptions,
+    /// External authentication, authorization and audit webhooks.
+    pub external: ExternalConfig,
+    /// The encryption of the cluster's keys on disk. If `None`, their current encryption is left unchanged.
+    pub encryption_provider: Option<EncryptionProvider>,
+    /// Audit policy and log settings, or `None` if auditing is disabled.
+    pub audit: Option<(Policy, LogSettings)>,
+    /// Settings for scheduled snapshots, or `None` if they are turned off.
+    pub snapshots: Option<SnapshotConfig>,
+    /// Disabled components.
+    pub disabled_components: Vec<Component>,
+    /// Names of the disabled files in the manifests directory.
+    pub disabled_manifests: Vec<String>,
+    /// The web console, or `None` if it is turned off.
+    pub console: Option<kybern_console::Console>,
+    /// Warnings to log about settings that have no effect.
+    pub warnings: Vec<String>,
+    /// Port for metrics in the kube-state-metrics format. If `None`, these metrics are not served.
+    pub kube_state_metrics_port: Option<u16>,
+    /// Logging and tracing settings.
+    pub telemetry: TelemetryConfig,
+}
+
+/// The configuration of an agent.
+#[derive(Debug, Clone)]
+pub struct AgentConfig {
+    /// URL of a server to join.
+    pub server: String,
+    /// Join token. Not needed once the node has its certificate.
+    pub token: Option<String>,
+    /// Data directory.
+    pub data_dir: PathBuf,
+    /// Directory for sockets and mounts.
+    pub run_dir: PathBuf,
+    /// Directory that pods see as /var/lib/kubelet.
+    pub kubelet_root_dir: PathBuf,
+    /// Name of the node.
+    pub name: String,
+    /// IPv4 address of the node.
+    pub address: Ipv4Addr,
+    /// True if `address` is the source address of the default route, because `--node-ip` is not set.
+    pub is_address_detected: bool,
+    /// IPv6 address of the node, for dual-stack.
+    pub ipv6_address: Option<Ipv6Addr>,
+    /// Node labels.
+    pub labels: Vec<(String, String)>,
+    /// Node taints, unparsed.
+    pub taints: Vec<String>,
+    /// Cgroup under which pods run.
+    pub cgroup_root: String,
+    /// Socket of an external container runtime.
+    pub runtime_endpoint: Option<PathBuf>,
+    /// DNS servers for names outside the cluster. If `None`, the machine's resolvers are used. If the list is empty,
+    /// queries for such names are rejected.
+    pub upstream_dns: Option<Vec<IpAddr>>,
+    /// File with registry settings.
+    pub registries_file: PathBuf,
+    /// Sysctls that pods may set in addition to the safe ones.
+    pub unsafe_sysctls: Vec<String>,
+    /// Directory of static pod manifests.
+    pub static_pod_path: PathBuf,
+    /// Resources reserved for the system, as pairs of resource name and quantity.
+    pub system_reserved: Vec<(String, String)>,
+    /// Policies of the CPU, memory and topology managers.
+    pub resource_managers: ResourceManagerSettings,
+    /// Hard eviction thresholds, unparsed. If the list is empty, the defaults apply.
+    pub eviction_hard: Vec<String>,
+    /// The high and low thresholds for image garbage collection, as disk usage in percent.
+    pub image_gc_thresholds: (u8, u8),
+    /// The policy for verifying pull credentials when an image is already on the node, and the policy's allowlist. If
+    /// the policy is `None`, the default applies.
+    pub image_verification: (Option<String>, Vec<String>),
+    /// True if pods are restarted after a reboot even if no server can be reached.
+    pub offline_restart: bool,
+    /// The whole cluster's range of pod addresses.
+    pub cluster_cidr: ClusterCidrs,
+    /// Range of Service addresses.
+    pub service_cidr: ClusterCidrs,
+    /// The HTTP and HTTPS ports of the Ingress proxy.
+    pub ingress_ports: (u16, u16),
+    /// Port of the kubelet's HTTPS API. If `None`, that API is off.
+    pub kubelet_port: Option<u16>,
+    /// Port of kube-proxy's health check. If `None`, the health check is off.
+    pub kube_proxy_healthz_port: Option<u16>,
+    /// Disabled components.
+    pub disabled_components: Vec<Component>,
+    /// Warnings to log about settings that have no effect.
+    pub warnings: Vec<String>,
+    /// Logging and tracing settings.
+    pub telemetry: TelemetryConfig,
+}
+
+impl ServerConfig {
+    /// Merges the flags, the configuration file and the defaults.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid. The error names the setting and the problem.
+    pub fn resolve(args: ServerArgs) -> Result<Self> {
+        let (file, config_path) = (file::read(&args.config)?, args.config.clone());
+        let args = file::merge(&args, &file.server)?;
+        let mut warnings = unused::server_warnings(&args, &file, &config_path)?;
+        let sans = lists::parse_sans(&args.tls_san, &mut warnings);
+        check_join_flags(&args)?;
+        let data_dir = args.data_dir.clone().unwrap_or_else(|| defaults::DATA_DIR.into());
+        let admission = admission::chain_options(
+            args.enable_admission_plugins.clone(),
+            args.disable_admission_plugins.clone(),
+            args.admission_control_config_file.as_deref(),
+        )?;
+        let external = external::resolve(&args)?;
+        let console = console::resolve(&args, external.issuers.as_ref())?;
+        let audit = audit::resolve(&args, &data_dir)?;
+        if external.audit_webhook.is_some() && audit.is_none() {
+            bail!("--audit-webhook-config-file: needs the audit log; remove --audit-log-path none");
+        }
+        let snapshots = snapshots::resolve(&args, &data_dir)?;
+        let election_timing = election_timing::resolve(&args)?;
+        let has_manifest = |name: &str| kybern_manifests::has_manifest(&data_dir, name);
+        let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
+        warnings.extend(component_warnings(&disable));
+        for name in disabled_manifests.iter().filter(|name| !has_manifest(name.as_str())) {
+            warnings.push(format!("--disable {name} has no effect: no component or manifest has this name"));
+        }
+        let (address, _) = own_addresses(args.node_ip)?;
+        Ok(Self {
+            join_url: args.server,
+            is_witness: args.witness,
+            token: args.token,
+            agent_token: args.agent_token,
+            name: node_name(args.node_name, names::SUBDOMAIN_MAX)?,
+            address,
+            api_port: args.https_listen_port.unwrap_or(defaults::API_PORT),
+            peer_port: args.peer_port.unwrap_or(defaults::PEER_PORT),
+            election_timing,
+            // A witness has no data to serve.
+            etcd_listen: args.etcd_listen.filter(|_| !args.witness),
+            sans,
+            vip: validate_vip(args.vip, address)?,
+            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
+            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
+            kubeconfig: args.write_kubeconfig.unwrap_or_else(|| kybern_support::kubeconfig::DEFAULT_PATH.into()),
+            kubeconfig_mode: args.write_kubeconfig_mode.map(parse_file_mode).transpose()?,
+            scheduler: read_scheduler_settings(args.kube_scheduler_config)?,
+            admission,
+            external,
+            encryption_provider: args.encryption_provider_config.as_deref().map(encryption::read).transpose()?,
+            audit,
+            snapshots,
+            disabled_components: disabled_server_components(&disable, &data_dir)?,
+            disabled_manifests,
+            console,
+            warnings,
+            // As in Kubernetes, 0 turns a port off.
+            kube_state_metrics_port: args.kube_state_metrics_port.filter(|port| *port > 0),
+            telemetry: TelemetryConfig { debug: args.debug, otlp_endpoint: args.otlp_endpoint },
+            data_dir,
+        })
+    }
+}
+
+impl AgentConfig {
+    /// Merges the flags, the configuration file and the defaults.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid. The error names the setting and the problem.
+    pub fn resolve(args: AgentArgs) -> Result<Self> {
+        let needs_server = true;
+        Self::from_args(args, needs_server)
+    }
+
+    /// Like `resolve`, but for a machine that may not have joined a cluster yet: `--server` is optional, and `server`
+    /// is empty without it.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid. The error names the setting and the problem.
+    pub fn resolve_unjoined(args: AgentArgs) -> Result<Self> {
+        let needs_server = false;
+        Self::from_args(args, needs_server)
+    }
+
+    fn from_args(args: AgentArgs, needs_server: bool) -> Result<Self> {
+        let (file, config_path) = (file::read(&args.config)?, args.config.clone());
+        let args = file::merge(&args, &file.agent)?;
+        let warnings = unused::agent_warnings(&args, &file, &config_path)?;
+        let resource_managers = resource_managers::resolve(&args)?;
+        let image_verification =
+            (args.image_pull_credentials_verification_policy, args.preloaded_images_verification_allowlist);
+        let server = server_url(args.server, needs_server)?;
+        let labels = parse_pairs("node-label", "key=value", &lists::split_at_commas(&args.node_label))?;
+        let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
+        let is_address_detected = args.node_ip.is_none();
+        let (address, ipv6_address) = own_addresses(args.node_ip)?;
+        let disable = args.disable;
+        let system_reserved = parse_pairs("system-reserved", "resource=quantity", &args.system_reserved)?;
+        Ok(Self {
+            server,
+            token: args.token,
+            upstream_dns: parse_upstream_dns(&args.upstream_dns)?,
+            registries_file: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
+            unsafe_sysctls: args.allowed_unsafe_sysctls,
+            static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
+            system_reserved,
+            resource_managers,
+            eviction_hard: args.eviction_hard,
+            image_gc_thresholds: image_gc_thresholds(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
+            image_verification,
+            offline_restart: args.offline_restart,
+            data_dir,
+            run_dir: args.run_dir.unwrap_or_else(|| defaults::RUN_DIR.into()),
+            kubelet_root_dir: args.kubelet_root_dir.unwrap_or_else(|| KUBELET_DIR.into()),
+            // The name is also used as a label value, which limits its length.
+            name: node_name(args.node_name, names::LABEL_MAX)?,
+            address,
+            is_address_detected,
+            ipv6_address,
+            labels,
+            taints: lists::split_at_commas(&args.node_taint),
+            cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),
+            runtime_endpoint: args.runtime_endpoint,
+            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
+            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
+            ingress_ports: (
+                args.ingress_http_port.unwrap_or(defaults::INGRESS_HTTP_PORT),
+                args.ingress_https_port.unwrap_or(defaults::INGRESS_HTTPS_PORT),
+            ),
+            // As in Kubernetes, 0 turns a port off.
+            kubelet_port: args.kubelet_port.filter(|port| *port > 0),
+            kube_proxy_healthz_port: args.kube_proxy_healthz_port.filter(|port| *port > 0),
+            disabled_components: parse_components(&disable)?,
+            warnings: [warnings, component_warnings(&disable)].concat(),
+            telemetry: TelemetryConfig { debug: args.debug, otlp_endpoint: args.otlp_endpoint },
+        })
+    }
+}
+
+/// Checks the flags with which a server creates or joins a cluster.
+fn check_join_flags(args: &ServerArgs) -> Result<()> {
+    if args.witness && args.cluster_init {
+        bail!("--cluster-init and --witness cannot be used together: a witness joins a cluster of two servers");
+    }
+    if args.server.is_none() {
+        return Ok(());
+    }
+    if args.cluster_init {
+        bail!("--cluster-init and --server cannot be used together: a server either creates a cluster or joins one");
+    }
+    if args.token.is_none() {
+        bail!("--server needs --token; create one on a running server with `kybern token create --role server`");
+    }
+    Ok(())
+}
+
+/// Returns the URL of the server to join, or an empty string if none is set and none is required.
+fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
+    let server = flag.unwrap_or_default();
+    if server.is_empty() && is_required {
+        bail!("--server is missing; set it to the URL of a server of the cluster, https://HOST:6443");
+    }
+    if !server.is_empty() && !server.starts_with("https://") {
+        bail!("--server {server}: must begin with https://");
+    }
+    Ok(server)
+}
+
+/// Splits each value of a flag at its first `=`. `expected_format` is shown in error messages.
+fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<Vec<(String, String)>> {
+    let parse = |text: &String| {
+        let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+        pair.with_context(|| format!("--{flag} {text}: must be {expected_format}"))
+    };
+    values.iter().map(parse).collect()
+}
+
+/// Parses a file mode such as `600` or `0640`. The mode must allow the owner to read the file.
+fn parse_file_mode(text: String) -> Result<u32> {
+    match u32::from_str_radix(&text, 8) {
+        Ok(mode) if mode <= 0o777 && mode & 0o400 != 0 => Ok(mode),
+        _ => bail!("--write-kubeconfig-mode {text}: must be a file mode such as 600 or 640"),
+    }
+}
+
+/// Returns a server's disabled components: those named by `--disable` or in the configuration file, and those for which
+/// the manifests directory has a file such as `traefik.yaml.skip`.
+fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
+    let mut disabled_components = parse_components(names)?;
+    disabled_components.extend(skipped_components(&kybern_manifests::directory(data_dir)));
+    Ok(disabled_components)
+}
+
+/// Returns the high and the low threshold. By default, the low one is at least 5 percentage points below the high one.
+fn image_gc_thresholds(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
+    let high = high.unwrap_or(defaults::IMAGE_GC_HIGH);
+    let low = low.unwrap_or(high.saturating_sub(5).min(defaults::IMAGE_GC_LOW));
+    if high > 100 || low > high {
+        bail!("--image-gc-high-threshold {high}: must be at most 100, and at least --image-gc-low-threshold {low}");
+    }
+    Ok((high, low))
+}
+
+/// Reads the scheduler's settings. If a path is given, the file must exist.
+fn read_scheduler_settings(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
+    let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
+    let context = || format!("--kube-scheduler-config {}", path.display());
+    let text = kybern_support::yaml::read_text(&path).with_context(context)?;
+    let config: kybern_json::Value = kybern_support::yaml::parse_yaml(&text).with_context(context)?;
+    kybern_scheduler::Settings::read(&config).with_context(context)
+}
+
+#[cfg(test)]
+mod tests;

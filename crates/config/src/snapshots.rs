@@ -1,0 +1,82 @@
+//! Settings for scheduled snapshots.
+
+use crate::cli::ServerArgs;
+use anyhow::{Context, Result, anyhow, bail};
+use kybern_api::cron::Schedule;
+use kybern_backup::snapshot::directory;
+use kybern_backup::snapshot::s3::S3Config;
+use kybern_support::defaults;
+use std::path::{Path, PathBuf};
+
+/// The configuration of scheduled snapshots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotConfig {
+    /// The schedule, in UTC.
+    pub schedule: Schedule,
+    /// Number of scheduled snapshots to keep.
+    pub keep: usize,
+    /// The directory for scheduled snapshots.
+    pub dir: PathBuf,
+    /// The bucket that scheduled snapshots are copied to.
+    pub s3: Option<S3Config>,
+}
+
+/// Returns the settings, or None if the schedule is `none`.
+pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<SnapshotConfig>> {
+    let schedule = args.snapshot_schedule.as_deref().unwrap_or(defaults::SNAPSHOT_SCHEDULE);
+    let keep = match args.snapshot_retention.unwrap_or(defaults::SNAPSHOT_RETENTION) {
+        0 => {
+            bail!("--snapshot-retention 0: must be at least 1; --snapshot-schedule none turns scheduled snapshots off")
+        }
+        n => usize::try_from(n)?,
+    };
+    if schedule == "none" {
+        return Ok(None);
+    }
+    let schedule = Schedule::parse(schedule).map_err(|error| anyhow!("--snapshot-schedule {schedule}: {error}"))?;
+    let s3 = args.snapshot_s3_config.as_deref().map(S3Config::read).transpose().context("--snapshot-s3-config")?;
+    let dir = args.snapshot_dir.clone().unwrap_or_else(|| data_dir.join(directory::DEFAULT_DIR_NAME));
+    Ok(Some(SnapshotConfig { schedule, keep, dir, s3 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_are_saved_every_twelve_hours_by_default() {
+        let resolve_with = |schedule: Option<&str>, retention| {
+            let schedule = schedule.map(str::to_owned);
+            resolve(
+                &ServerArgs { snapshot_schedule: schedule, snapshot_retention: retention, ..ServerArgs::default() },
+                Path::new("/data"),
+            )
+        };
+        let default = resolve_with(None, None).unwrap().unwrap();
+        let expected =
+            SnapshotConfig { schedule: Schedule::Every(43_200), keep: 5, dir: "/data/snapshots".into(), s3: None };
+        assert_eq!(default, expected);
+        assert!(resolve_with(Some("0 3 * * *"), Some(1)).unwrap().is_some());
+        assert_eq!(resolve_with(Some("none"), None).unwrap(), None);
+        assert!(resolve_with(Some("daily"), None).unwrap_err().to_string().starts_with("--snapshot-schedule daily: "));
+        assert!(resolve_with(None, Some(0)).unwrap_err().to_string().contains("at least 1"));
+    }
+
+    #[test]
+    fn s3_configuration_is_validated_at_startup() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("s3.yaml");
+        let resolve_with = |endpoint: &str, extra: &str| {
+            let text = format!("endpoint: {endpoint}\nbucket: b\naccess-key: a\nsecret-key: xyzzy\n{extra}");
+            std::fs::write(&path, text).unwrap();
+            resolve(&ServerArgs { snapshot_s3_config: Some(path.clone()), ..ServerArgs::default() }, dir.path())
+        };
+        let config = resolve_with("http://127.0.0.1:9000", "region: eu-central-1\nfolder: kybern\n").unwrap().unwrap();
+        assert!(config.s3.is_some() && !format!("{config:?}").contains("xyzzy"));
+        for (endpoint, extra) in [("127.0.0.1", ""), ("ftp://a", ""), ("http://a/b", ""), ("http://a", "buckets: c\n")]
+        {
+            let error = format!("{:#}", resolve_with(endpoint, extra).unwrap_err());
+            assert!(error.starts_with("--snapshot-s3-config") && !error.contains("xyzzy"), "{error}");
+        }
+    }
+}

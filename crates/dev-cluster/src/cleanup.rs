@@ -1,0 +1,167 @@
+//! Removes the processes, cgroups and directories of a dev cluster, whatever state it is in.
+
+use super::cluster::{Cluster, RUN_DIR};
+use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Maximum number of attempts to kill all processes, with a short pause after each.
+const MAX_ATTEMPTS: u32 = 50;
+
+/// Kills all of the cluster's processes: those in its network namespaces and cgroups, and those that are recognised by
+/// their command line. Command lines are checked too because the namespaces may already have been deleted.
+///
+/// # Errors
+/// Fails if a process survives SIGKILL.
+pub fn kill_processes(cluster: &Cluster) -> Result<()> {
+    for attempt in 0..MAX_ATTEMPTS {
+        let pids = find_processes(cluster);
+        if pids.is_empty() {
+            return Ok(());
+        }
+        for pid in &pids {
+            let _ = kill(*pid, Signal::SIGKILL);
+        }
+        std::thread::sleep(Duration::from_millis(if attempt < 5 { 10 } else { 100 }));
+    }
+    bail!("cannot kill the processes of cluster {}: {:?}", cluster.name, find_processes(cluster))
+}
+
+/// Kills the servers and agents that an earlier `kybern dev daemon` process left running. Containers keep running,
+/// because restarted agents adopt them.
+///
+/// # Errors
+/// Fails if a process survives SIGKILL.
+pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
+    let program = std::env::current_exe()?;
+    let program_name = program.file_name().unwrap_or_default().to_os_string();
+    let runs_this_program = |pid: &Pid| {
+        let Ok(exe) = std::fs::read_link(format!("/proc/{pid}/exe")) else { return false };
+        // Compare only the prefix: if the binary has been replaced, the `exe` link ends with " (deleted)".
+        exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&*program_name.to_string_lossy()))
+    };
+    for _ in 0..MAX_ATTEMPTS {
+        let orphans: Vec<Pid> = find_processes(cluster).into_iter().filter(runs_this_program).collect();
+        if orphans.is_empty() {
+            return Ok(());
+        }
+        for pid in orphans {
+            let _ = kill(pid, Signal::SIGKILL);
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    bail!("cannot kill the servers and agents of cluster {}", cluster.name)
+}
+
+/// Returns the processes of the cluster, except this one.
+fn find_processes(cluster: &Cluster) -> Vec<Pid> {
+    let netns_inodes: HashSet<u64> = cluster
+        .hosts
+        .iter()
+        .map(|host| cluster.netns(host))
+        .chain([cluster.bridge_netns()])
+        .filter_map(|netns| Some(std::fs::metadata(kybern_node_network::net::netns::path(&netns)).ok()?.ino()))
+        .collect();
+    let cgroup = format!("/kybern/{}/", cluster.name);
+    let own_pid = std::process::id();
+    let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
+    dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
+        .filter(|pid| *pid != own_pid)
+        .filter(|pid| {
+            let process_dir = PathBuf::from(format!("/proc/{pid}"));
+            let read = |file: &str| {
+                std::fs::read(process_dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            };
+            std::fs::metadata(process_dir.join("ns/net")).is_ok_and(|metadata| netns_inodes.contains(&metadata.ino()))
+                || read("cmdline").is_ok_and(|content| is_cluster_command(cluster, &content))
+                || read("cgroup").is_ok_and(|content| content.contains(&cgroup))
+        })
+        .filter_map(|pid| i32::try_from(pid).ok().map(Pid::from_raw))
+        .collect()
+}
+
+/// Returns true if a command line (as in /proc) runs the cluster's daemon, one of its servers or agents, or the
+/// container runtime of one of its nodes. Other programs, such as kubectl or an editor, may have the cluster's files as
+/// arguments too, and must not match.
+fn is_cluster_command(cluster: &Cluster, command_line: &str) -> bool {
+    let directories = [cluster.run_dir(), cluster.dir()];
+    let is_cluster_path = |argument: &str| directories.iter().any(|dir| Path::new(argument).starts_with(dir));
+    let words: Vec<&str> = command_line.split_terminator('\0').collect();
+    match words.as_slice() {
+        [_, "dev", "daemon", "--name", name] => *name == cluster.name,
+        [_, "server" | "agent", "--data-dir", data_dir, ..] => is_cluster_path(data_dir),
+        [program, arguments @ ..] => {
+            let name = program.rsplit('/').next().unwrap_or_default();
+            let is_runtime = matches!(name, "containerd" | "runc") || name.starts_with("containerd-shim");
+            is_runtime && arguments.iter().copied().any(is_cluster_path)
+        }
+        [] => false,
+    }
+}
+
+/// Removes the cluster's cgroups in all hierarchies (cgroup v1) or in the only one (v2).
+pub fn remove_cgroups(cluster: &Cluster) {
+    let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
+    let roots = hierarchies.filter_map(|entry| Some(entry.ok()?.path())).chain([PathBuf::from("/sys/fs/cgroup")]);
+    for root in roots {
+        remove_cgroup_tree(&root.join("kybern").join(&cluster.name));
+        let _ = std::fs::remove_dir(root.join("kybern"));
+    }
+}
+
+fn remove_cgroup_tree(dir: &Path) {
+    let Ok(entries) = std::fs::read_dir(dir) else { return };
+    for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())) {
+        remove_cgroup_tree(&entry.path());
+    }
+    let _ = std::fs::remove_dir(dir);
+}
+
+/// Removes the cluster's directories.
+///
+/// # Errors
+/// Fails if a file cannot be removed.
+pub fn remove_files(cluster: &Cluster) -> Result<()> {
+    for dir in [cluster.run_dir(), cluster.dir()] {
+        match std::fs::remove_dir_all(&dir) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                return Err(e).with_context(|| format!("cannot remove {}", dir.display()));
+            }
+            _ => {}
+        }
+    }
+    let _ = std::fs::remove_dir(RUN_DIR);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host;
+
+    #[test]
+    fn programs_that_only_mention_cluster_files_are_not_cluster_processes() {
+        let cluster = Cluster::plan("dev", 1, 1, &[]).unwrap();
+        let belongs = |command: &str| is_cluster_command(&cluster, &format!("{command} ").replace(' ', "\0"));
+        for host in &cluster.hosts {
+            assert!(belongs(&format!("/opt/kybern-1.0 {}", host::arguments(&cluster, host).join(" "))), "{host:?}");
+        }
+        for (command, expected) in [
+            ("kybern dev daemon --name dev", true),
+            ("/usr/bin/containerd --config /run/kybern/dev/node-1/containerd.toml", true),
+            ("/usr/bin/containerd-shim-runc-v2 -id 1 -address /run/kybern/dev/node-1/containerd.sock", true),
+            ("kybern dev daemon --name dev2", false),
+            ("kybern server --data-dir /var/lib/kybern/dev/dev2/server-1", false),
+            ("containerd --config /run/kybern/dev2/node-1/containerd.toml", false),
+            ("kybern status --kubeconfig /var/lib/kybern/dev/dev/kubeconfig", false),
+            ("kubectl --kubeconfig /var/lib/kybern/dev/dev/kubeconfig get pods --watch", false),
+            ("vi /var/lib/kybern/dev/dev/node-1/containerd.log", false),
+        ] {
+            assert_eq!(belongs(command), expected, "{command}");
+        }
+    }
+}

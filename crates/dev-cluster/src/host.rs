@@ -1,0 +1,134 @@
+//! Starts the program that a dev cluster's host runs: an ordinary `kybern server` or `kybern agent` in the host's
+//! network namespace.
+
+use super::cluster::{Cluster, Host, Role};
+use anyhow::{Context, Result};
+use kybern_node_network::net::netns;
+use kybern_support::clock;
+use kybern_support::defaults;
+use kybern_upgrade::PROGRAM_VARIABLE;
+use std::path::Path;
+use std::process::Stdio;
+use tokio::process::{Child, Command};
+
+/// Returns the command-line arguments for a host's program.
+pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
+    let first_server_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
+    let mut args: Vec<String> = Vec::new();
+    let mut add_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
+    add_flag("data-dir", cluster.host_dir(host).display().to_string());
+    add_flag("node-name", host.name.clone());
+    let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
+    add_flag("node-ip", format!("{}{ipv6}", host.address));
+    if cluster.extra_args.dual_stack {
+        add_flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
+        add_flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
+    }
+    let is_first_server = cluster.servers().next() == Some(host);
+    if !is_first_server {
+        add_flag("server", format!("https://{first_server_address}:{}", defaults::API_PORT));
+    }
+    match host.role {
+        Role::Server => {
+            add_flag("token", cluster.server_token.clone());
+            add_flag("agent-token", cluster.agent_token.clone());
+            add_flag("tls-san", "127.0.0.1".into());
+            add_flag("vip", cluster.vip().to_string());
+            add_flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
+            args.insert(0, "server".into());
+            if is_first_server {
+                args.push("--cluster-init".into());
+            }
+            args.extend_from_slice(&cluster.extra_args.server);
+        }
+        Role::Node => {
+            add_flag("token", cluster.agent_token.clone());
+            add_flag("run-dir", cluster.host_run_dir(host).display().to_string());
+            // All hosts share this machine's file system, but each node needs its own plugin directory.
+            add_flag("kubelet-root-dir", cluster.kubelet_dir(host).display().to_string());
+            add_flag("cgroup-root", cluster.cgroup(host));
+            // The hosts have no access to other networks: queries to outside servers could only time out.
+            add_flag("upstream-dns", "none".into());
+            // The disk is shared with the rest of the machine, so high disk usage must neither evict pods nor remove
+            // images that were imported from archives.
+            add_flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
+            add_flag("image-gc-high-threshold", "100".into());
+            add_flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
+            args.insert(0, "agent".into());
+            args.extend_from_slice(&cluster.extra_args.node);
+        }
+    }
+    args
+}
+
+/// Starts a host's program, with a clock offset if one is given. The output goes to `kybern.log` in the host's
+/// directory.
+///
+/// # Errors
+/// Fails if the namespace does not exist or the program cannot be started.
+pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Result<Child> {
+    let dir = cluster.host_dir(host);
+    std::fs::create_dir_all(&dir)?;
+    std::fs::create_dir_all(cluster.host_run_dir(host))?;
+    let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
+    // `kybern upgrade` installs each host's new binary at this path.
+    let installed_binary = dir.join("kybern");
+    let mut command = Command::new(newer_binary(&installed_binary, &std::env::current_exe()?));
+    command.env(PROGRAM_VARIABLE, installed_binary);
+    if let Some(offset) = clock_offset {
+        command.env(clock::OFFSET_VARIABLE, offset);
+    }
+    command.args(arguments(cluster, host)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+    let runtime = tokio::runtime::Handle::current();
+    netns::run_in(&netns::path(&cluster.netns(host)), move || {
+        let _entered = runtime.enter();
+        command.spawn()
+    })
+    .with_context(|| format!("cannot start the program for host {}", host.name))
+}
+
+/// Returns the binary that was modified last, so that a new build takes precedence over an earlier upgrade.
+fn newer_binary<'a>(installed: &'a Path, current: &'a Path) -> &'a Path {
+    let modified = |program: &Path| std::fs::metadata(program).and_then(|metadata| metadata.modified()).ok();
+    if modified(installed) > modified(current) { installed } else { current }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, UNIX_EPOCH};
+
+    #[test]
+    fn a_host_runs_the_newest_program() {
+        let dir = tempfile::tempdir().unwrap();
+        let [installed, current] = ["installed", "current"].map(|name| dir.path().join(name));
+        let write = |program: &Path, seconds| {
+            let file = std::fs::File::create(program).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
+        };
+        write(&current, 10);
+        assert_eq!(newer_binary(&installed, &current), current, "there was no upgrade");
+        write(&installed, 20);
+        assert_eq!(newer_binary(&installed, &current), installed);
+        write(&current, 30);
+        assert_eq!(newer_binary(&installed, &current), current);
+    }
+
+    #[test]
+    fn the_first_server_creates_the_cluster_and_the_others_join_it() {
+        let cluster = Cluster::plan("dev", 2, 1, &[]).unwrap();
+        let command_line = |host_name: &str| arguments(&cluster, cluster.host(host_name).unwrap()).join(" ");
+        assert!(
+            command_line("server-1").starts_with("server ") && command_line("server-1").ends_with("--cluster-init")
+        );
+        assert!(!command_line("server-1").contains("--server "));
+        assert!(
+            command_line("server-2").contains("--server https://10.89.0.11:6443")
+                && !command_line("server-2").contains("cluster-init")
+        );
+        assert!(
+            command_line("node-1").starts_with("agent ")
+                && command_line("node-1").contains("--cgroup-root kybern/dev/node-1")
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! Makes the cluster's API available on 127.0.0.1. Balances TCP connections over the running servers, which terminate
+//! TLS themselves.
+
+use super::cluster::Cluster;
+use anyhow::{Context, Result};
+use kybern_supervise::{catch_panic, restart_on_panic};
+use kybern_support::defaults;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+/// Timeout for connecting to a server, after which the next one is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Size in bytes of the buffer for each direction of a connection.
+const COPY_BUFFER_SIZE: usize = 64 << 10;
+
+/// Distributes connections over the targets (round robin).
+#[derive(Debug)]
+pub struct Balancer {
+    targets: Vec<SocketAddr>,
+    next: AtomicUsize,
+}
+
+impl Balancer {
+    /// Creates a balancer for these addresses.
+    pub fn new(targets: Vec<SocketAddr>) -> Self {
+        Self { targets, next: AtomicUsize::new(0) }
+    }
+
+    /// Connects to the next target that accepts the connection.
+    async fn connect(&self) -> Option<TcpStream> {
+        let first = self.next.fetch_add(1, Ordering::Relaxed);
+        for i in 0..self.targets.len() {
+            let target = self.targets[first.wrapping_add(i) % self.targets.len()];
+            if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await {
+                return Some(stream);
+            }
+        }
+        None
+    }
+}
+
+/// Binds the API port of the cluster and forwards connections until `cancel` is cancelled.
+///
+/// # Errors
+/// Fails if the port is in use.
+pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinHandle<()>> {
+    let address = SocketAddr::from(([127, 0, 0, 1], cluster.api_port));
+    let listener = TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen on {address}; another program uses it: find it with `ss -ltnp`"))?;
+    let targets = cluster.servers().map(|h| SocketAddr::from((h.address, defaults::API_PORT))).collect();
+    Ok(tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel)))
+}
+
+/// Forwards the connections that a listener accepts until `cancel` is cancelled, which also closes open connections.
+pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: CancellationToken) {
+    let accept = restart_on_panic("dev-load-balancer", || accept_connections(&listener, &balancer, &cancel));
+    cancel.run_until_cancelled(accept).await;
+}
+
+async fn accept_connections(listener: &TcpListener, balancer: &Arc<Balancer>, cancel: &CancellationToken) {
+    loop {
+        let Ok((mut client, _)) = listener.accept().await else { continue };
+        let (balancer, cancel) = (balancer.clone(), cancel.clone());
+        tokio::spawn(catch_panic("dev-connection", async move {
+            let Some(mut server) = balancer.connect().await else { return };
+            let _ = client.set_nodelay(true);
+            let _ = server.set_nodelay(true);
+            tokio::select! {
+                () = cancel.cancelled() => {}
+                _ = copy_bidirectional_with_sizes(&mut client, &mut server, COPY_BUFFER_SIZE, COPY_BUFFER_SIZE) => {}
+            }
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn a_dead_server_is_skipped() {
+        let live_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // The socket is bound but does not listen, so connections are refused and no other test gets its port.
+        let dead_server = tokio::net::TcpSocket::new_v4().unwrap();
+        dead_server.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let targets = vec![dead_server.local_addr().unwrap(), live_server.local_addr().unwrap()];
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = live_server.accept().await {
+                let _ = stream.write_all(b"hi").await;
+            }
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let cancel = CancellationToken::new();
+        tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel.clone()));
+        for _ in 0..4 {
+            let mut text = String::new();
+            TcpStream::connect(address).await.unwrap().read_to_string(&mut text).await.unwrap();
+            assert_eq!(text, "hi");
+        }
+        cancel.cancel();
+    }
+}

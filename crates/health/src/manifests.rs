@@ -1,0 +1,58 @@
+//! Finds problems with the files in the servers' manifests directories.
+
+use super::{ClusterState, Problem, truncate_message};
+use std::collections::BTreeSet;
+
+pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
+    let servers: BTreeSet<String> = state.servers.iter().map(|server| server.entry.name.clone()).collect();
+    let mut problems = Vec::new();
+    for record in &state.manifests {
+        let subject = format!("manifest {}", record.file);
+        let Some(newest_copy) = record.newest_copy(&servers) else { continue };
+        if !record.result.error.is_empty() {
+            let cause = format!("cannot be applied: {}", truncate_message(&record.result.error));
+            problems.push(Problem::new(&subject, cause, format!("correct the file on {}", newest_copy.server)));
+        }
+        let outdated_servers = record.outdated_servers(&servers);
+        if !outdated_servers.is_empty() {
+            let cause = format!("on {} differs from the copy on {}", outdated_servers.join(", "), newest_copy.server);
+            problems.push(Problem::new(&subject, cause, "the newest file is applied; remove or replace the others"));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ServerState, single_problem_text};
+    use super::*;
+    use kybern_manifests::record::{ApplyResult, FileCopy, ManifestRecord};
+    use kybern_roles::members::ServerEntry;
+
+    #[test]
+    fn invalid_and_differing_files_are_reported() {
+        let copy = |server: &str, hash: &str, modified| {
+            let (server, hash) = (server.to_owned(), hash.to_owned());
+            (server.clone(), FileCopy { server, hash, modified, ..FileCopy::default() })
+        };
+        let explain = |copies: Vec<(String, FileCopy)>, error: &str| {
+            let result = ApplyResult { error: error.into(), ..ApplyResult::default() };
+            let record = ManifestRecord { file: "web.yaml".into(), copies: copies.into_iter().collect(), result };
+            let server = |name: &str| {
+                let entry = ServerEntry { name: name.into(), ..ServerEntry::default() };
+                ServerState { entry, ..ServerState::default() }
+            };
+            let servers = vec![server("a"), server("b")];
+            single_problem_text(&find_problems(&ClusterState {
+                servers,
+                manifests: vec![record],
+                ..ClusterState::default()
+            }))
+        };
+        assert_eq!(explain(vec![copy("a", "1", 1), copy("b", "1", 2)], ""), "");
+        let invalid = explain(vec![copy("a", "1", 1)], "no kind");
+        assert_eq!(invalid, "manifest web.yaml cannot be applied: no kind; correct the file on a");
+        let different = explain(vec![copy("a", "1", 1), copy("b", "2", 2)], "");
+        assert!(different.starts_with("manifest web.yaml on a differs from the copy on b; "), "{different}");
+    }
+}

@@ -1,0 +1,116 @@
+//! `kybern bench hollow`: many nodes in one process, whose pods become Ready without containers.
+//!
+//! All communication uses the API: registration, Leases, one watch of all pods, status updates and deletions. Like
+//! kwok, the process uses one credential for all nodes instead of an identity per node. With a thousand connections and
+//! watches, the benchmark would measure this process rather than the servers, and the tests of the real agents already
+//! cover the permissions of node identities.
+
+mod layout;
+mod nodes;
+mod pods;
+mod tasks;
+
+use anyhow::{Context, Result};
+use futures::StreamExt;
+use kybern_api::environment::SystemClock;
+use kybern_api::error::Reason;
+use kybern_client::http::HttpTransport;
+use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
+use kybern_client::write::Writer;
+use kybern_config::cli::HollowArgs;
+use layout::NodeLayout;
+use pods::PodTable;
+use std::sync::Arc;
+use std::time::Duration;
+use tasks::PodTask;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Maximum number of concurrent requests.
+const MAX_CONCURRENT_REQUESTS: usize = 64;
+/// Maximum number of queued tasks. When the queue is full, the watch waits.
+const QUEUE_CAPACITY: usize = 1_024;
+/// Delay before a failed watch is reopened.
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Simulates the nodes until the process is stopped. After that, the nodes stay registered and become NotReady, like
+/// any node that stops responding.
+///
+/// # Errors
+/// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.
+pub fn run(args: &HollowArgs) -> Result<()> {
+    let layout = NodeLayout::new(args.nodes, args.pod_cidr)?;
+    let connection = args.kubeconfig.connection()?;
+    kybern_roles::runtime()?.block_on(async {
+        let stop = kybern_roles::shutdown_token()?;
+        // The watch has its own connection: while it waits for room in the queue, it must not block the responses to
+        // the writes that empty the queue.
+        let watch_transport = HttpTransport::new(connection.clone())?;
+        let writer = Writer::new(Arc::new(HttpTransport::new(connection)?), "kybern-hollow", 0);
+        let clock = Arc::new(SystemClock::default());
+        let start = tokio::time::Instant::now();
+        let hollow_nodes =
+            nodes::Nodes { layout, max_pods: args.max_pods, writer: writer.clone(), clock: clock.clone() };
+        let registered = stop.run_until_cancelled(hollow_nodes.register()).await;
+        let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
+        println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
+        hollow_nodes.spawn_lease_renewals(uids, &stop);
+        let (queue, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
+        // Abort the remaining tasks when this function returns: without a server, they would retry forever.
+        let _worker = AbortOnDropHandle::new(tokio::spawn(tasks::run(queue_receiver, writer, clock)));
+        stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
+        Ok(())
+    })
+}
+
+/// Watches all pods and queues the resulting tasks. Returns when the queue is closed.
+async fn watch_pods(transport: &dyn Transport, layout: NodeLayout, queue: mpsc::Sender<PodTask>) {
+    let pods = Resource::new("", "v1", "pods");
+    let bound_pods = Selection { fields: "spec.nodeName!=".into(), ..Selection::default() };
+    let mut table = PodTable::new(layout);
+    // A watch from revision 0 starts with the existing objects, one at a time, so no list is held in memory.
+    let mut revision = 0;
+    loop {
+        if revision == 0 {
+            table.start_relist();
+        }
+        match watch_once(transport, (&pods, &bound_pods), &mut revision, &mut table, &queue).await {
+            Err(status) if matches!(status.reason, Reason::Expired | Reason::Gone) => revision = 0,
+            Err(status) => {
+                eprintln!("cannot watch the pods: {status}; retrying");
+                tokio::time::sleep(WATCH_RETRY_DELAY).await;
+            }
+            Ok(()) if queue.is_closed() => return,
+            Ok(()) => {}
+        }
+    }
+}
+
+async fn watch_once(
+    transport: &dyn Transport,
+    (pods, bound_pods): (&Resource, &Selection),
+    revision: &mut u64,
+    table: &mut PodTable,
+    queue: &mpsc::Sender<PodTask>,
+) -> Result<(), kybern_api::error::Status> {
+    let mut events = transport.watch(pods, bound_pods, *revision).await?;
+    while let Some(event) = events.next().await {
+        let task = match event? {
+            WatchEvent::Bookmark(bookmark_revision) => {
+                *revision = bookmark_revision;
+                table.finish_relist();
+                None
+            }
+            WatchEvent::Object(kind, object) => {
+                *revision = object.revision.max(*revision);
+                table.apply_event(kind, object)
+            }
+        };
+        if let Some(task) = task
+            && queue.send(task).await.is_err()
+        {
+            return Ok(());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,220 @@
+//! The objects that a cluster needs before it can be used: default roles and bindings, and the default StorageClass and
+//! IngressClass. The leader writes them through the API.
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use k8s_openapi::api::rbac::v1::PolicyRule;
+use kybern_api::error::{Reason, Status};
+use kybern_api::{ingress, kinds};
+use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
+use kybern_config::Component;
+use kybern_json::{Value, json};
+use kybern_rbac::Rule;
+use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled_object};
+
+/// Returns the roles of the controllers.
+fn controller_roles() -> Vec<ControllerRole> {
+    kybern_controller_manager::roles()
+        .into_iter()
+        .map(|r| ControllerRole { name: r.name.to_owned(), rules: r.rules.into_iter().map(to_rule).collect() })
+        .collect()
+}
+
+fn to_rule(rule: PolicyRule) -> Rule {
+    Rule {
+        verbs: rule.verbs,
+        api_groups: rule.api_groups.unwrap_or_default(),
+        resources: rule.resources.unwrap_or_default(),
+        resource_names: rule.resource_names.unwrap_or_default(),
+        non_resource_urls: rule.non_resource_urls.unwrap_or_default(),
+    }
+}
+
+/// Returns the default StorageClass, whose volumes are stored on the node where their pod runs.
+fn storage_class() -> Value {
+    json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+        "metadata": {"name": "local-path", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "provisioner": "kybern.io/local-path", "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+        "allowVolumeExpansion": true,
+    })
+}
+
+/// Returns the default IngressClass.
+fn ingress_class() -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+        "metadata": {"name": ingress::DEFAULT_CLASS, "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+        "spec": {"controller": ingress::CONTROLLER},
+    })
+}
+
+/// Returns the service account of the Ingress proxies.
+pub(super) fn ingress_account() -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "ServiceAccount",
+        "metadata": {"name": ingress::SERVICE_ACCOUNT, "namespace": ingress::NAMESPACE},
+    })
+}
+
+/// Annotation on the kube-system namespace that lists the default classes (StorageClass and IngressClass) that have
+/// already been created. They are not created again, so users can change, replace and delete them.
+const DEFAULT_CLASSES_ANNOTATION: &str = "kybern.io/default-classes";
+
+/// Creates each default class once in the lifetime of the cluster.
+async fn create_default_classes(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
+    let namespaces = Resource::new("", "v1", "namespaces");
+    let system_namespace = api.get(&namespaces, "", ingress::NAMESPACE).await?;
+    let system_namespace = system_namespace.tree().map_err(|e| Status::internal(e.to_string()))?;
+    let created_classes =
+        system_namespace["metadata"]["annotations"][DEFAULT_CLASSES_ANNOTATION].as_str().unwrap_or_default();
+    let mut created_classes: Vec<String> =
+        created_classes.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    let previous_count = created_classes.len();
+    for (component, mut class) in [(Component::LocalStorage, storage_class()), (Component::Ingress, ingress_class())] {
+        let name = class["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        if disabled_components.contains(&component) || created_classes.contains(&name) {
+            continue;
+        }
+        let resource = resource_of(&class)?;
+        let existing = api.list(&resource, &Selection::default()).await?;
+        if existing.items.iter().any(|item| item.tree().is_ok_and(|class| is_default(&class))) {
+            class["metadata"]["annotations"] = Value::Null;
+        }
+        write(api, resource, String::new(), String::new(), Write::Create(class.to_string().into())).await?;
+        created_classes.push(name);
+    }
+    if created_classes.len() > previous_count {
+        let patch =
+            json!({"metadata": {"annotations": {DEFAULT_CLASSES_ANNOTATION: created_classes.join(",")}}}).to_string();
+        let name = ingress::NAMESPACE.to_owned();
+        write(api, namespaces, String::new(), name, Write::Patch(MERGE_PATCH, patch.into())).await?;
+    }
+    Ok(())
+}
+
+fn is_default(class: &Value) -> bool {
+    let annotations = class["metadata"]["annotations"].as_object();
+    annotations.into_iter().flatten().any(|(key, value)| key.ends_with("/is-default-class") && value == "true")
+}
+
+/// Maximum number of concurrent writes. The store can batch many of them into one commit.
+const MAX_CONCURRENT_WRITES: usize = 32;
+
+/// Creates missing objects and updates default roles that have changed.
+///
+/// # Errors
+/// Returns the first error; the caller retries.
+pub(super) async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
+    let desired = objects(&controller_roles());
+    let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
+        desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();
+    let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).try_collect::<()>();
+    tokio::try_join!(writes, create_default_classes(api, disabled_components)).map(drop)
+}
+
+fn resource_of(object: &Value) -> Result<Resource, Status> {
+    let text = |key: &str| object[key].as_str().unwrap_or_default();
+    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let def =
+        kinds::by_kind(group, kind).ok_or_else(|| Status::internal(format!("no kind {kind} in {api_version}")))?;
+    Ok(Resource::new(group, version, &def.plural))
+}
+
+/// Writes an object. A conflict with another client's write is not an error; the other write is kept.
+async fn write(
+    api: &dyn Transport,
+    resource: Resource,
+    namespace: String,
+    name: String,
+    write: Write,
+) -> Result<(), Status> {
+    let target = Target { resource, namespace, name, subresource: String::new(), query: Vec::new(), term: 0 };
+    match api.write(&target, write).await {
+        Err(status) if !matches!(status.reason, Reason::AlreadyExists | Reason::Conflict) => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// Creates an object, or adds the missing defaults to the stored one.
+pub(super) async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Status> {
+    let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
+    let stored = match api.get(&resource, &namespace, &name).await {
+        Ok(object) => object.tree().map_err(|e| Status::internal(e.to_string()))?,
+        Err(status) if status.reason == Reason::NotFound => {
+            return write(api, resource, namespace, String::new(), Write::Create(desired.to_string().into())).await;
+        }
+        Err(status) => return Err(status),
+    };
+    let Some(mut updated) = reconciled_object(&stored, &desired) else { return Ok(()) };
+    tracing::info!(namespace, name, "adding the missing defaults to a built-in {}", text("/kind"));
+    updated["apiVersion"] = desired["apiVersion"].clone();
+    updated["kind"] = desired["kind"].clone();
+    write(api, resource, namespace, name, Write::Update(updated.to_string().into())).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_testkit::TestServer;
+
+    const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+
+    async fn storage_classes(server: &TestServer) -> Vec<(String, bool)> {
+        let list = server.call("GET", STORAGE_CLASSES, &Value::Null).await.json();
+        let classes = list["items"].as_array().into_iter().flatten();
+        classes.map(|c| (c["metadata"]["name"].as_str().unwrap_or_default().to_owned(), is_default(c))).collect()
+    }
+
+    #[tokio::test]
+    async fn only_a_new_cluster_starts_at_the_highest_feature_level() {
+        use kybern_upgrade::level;
+        for (is_new, expected) in [(true, level::MAX_SUPPORTED_LEVEL), (false, 1)] {
+            let server = TestServer::start().await;
+            let api = server.admin();
+            if !is_new {
+                run(api.as_ref(), &[]).await.unwrap();
+            }
+            level::initialize(api.as_ref()).await.unwrap();
+            assert_eq!(level::load(api.as_ref()).await.unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn default_classes_are_created_once_and_can_be_deleted() {
+        let server = TestServer::start().await;
+        let api = server.admin();
+        create_default_classes(api.as_ref(), &[Component::LocalStorage]).await.unwrap();
+        assert!(storage_classes(&server).await.is_empty(), "--disable local-storage");
+        create_default_classes(api.as_ref(), &[]).await.unwrap();
+        assert_eq!(storage_classes(&server).await, [("local-path".to_owned(), true)]);
+        let class = format!("{STORAGE_CLASSES}/local-path");
+        assert_eq!(server.call("DELETE", &class, &Value::Null).await.code, 200);
+        create_default_classes(api.as_ref(), &[]).await.unwrap();
+        assert!(storage_classes(&server).await.is_empty(), "a deleted class is not created again");
+        let classes = server.call("GET", "/apis/networking.k8s.io/v1/ingressclasses", &Value::Null).await.json();
+        assert_eq!(classes["items"][0]["metadata"]["name"], ingress::DEFAULT_CLASS);
+    }
+
+    #[tokio::test]
+    async fn existing_classes_are_unchanged_and_stay_the_default() {
+        let server = TestServer::start().await;
+        let user_class = |name: &str| {
+            let mut class = storage_class();
+            class["metadata"]["name"] = name.into();
+            class["provisioner"] = "example.org/disks".into();
+            class
+        };
+        assert_eq!(server.call("POST", STORAGE_CLASSES, &user_class("fast")).await.code, 201);
+        create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
+        let expected = [("fast".to_owned(), true), ("local-path".to_owned(), false)];
+        assert_eq!(storage_classes(&server).await, expected);
+        let server = TestServer::start().await;
+        assert_eq!(server.call("POST", STORAGE_CLASSES, &user_class("local-path")).await.code, 201);
+        create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
+        let class = server.call("GET", &format!("{STORAGE_CLASSES}/local-path"), &Value::Null).await.json();
+        assert_eq!(class["provisioner"], "example.org/disks");
+    }
+}

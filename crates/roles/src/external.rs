@@ -1,0 +1,77 @@
+//! Clients for external services: authenticators, authorizers and the audit webhook.
+
+use anyhow::{Context, Result};
+use kybern_api::environment::Clock;
+use kybern_api::external::HttpClient;
+use kybern_apiserver::audit::Webhook;
+use kybern_authn::oidc::OidcAuthenticator;
+use kybern_authn::webhook::WebhookAuthenticator;
+use kybern_authn::{Authenticator, TokenConfig};
+use kybern_client::http::{Fetcher, TrustSource, tls_config_with_trust};
+use kybern_config::{ExternalConfig, webhook_client};
+use kybern_rbac::UnionAuthorizer;
+use kybern_rbac::config::{AuthorizerKind, WebhookSettings};
+use prometheus_client::registry::Registry;
+use std::sync::Arc;
+
+/// Returns the authenticators that rely on external services, in the order in which they are tried.
+///
+/// # Errors
+/// Fails if a CA or a kubeconfig is invalid.
+pub(super) fn authenticators(
+    config: &ExternalConfig,
+    token_config: &TokenConfig,
+) -> Result<Vec<Box<dyn Authenticator>>> {
+    let mut authenticators: Vec<Box<dyn Authenticator>> = Vec::new();
+    if let Some(issuers) = config.issuers.clone() {
+        authenticators
+            .push(Box::new(OidcAuthenticator::new(issuers, issuer_client).context("--authentication-config")?));
+    }
+    if let Some((path, ttl)) = &config.token_webhook {
+        let (url, client) = webhook_client(path).context("--authentication-token-webhook-config-file")?;
+        authenticators.push(Box::new(WebhookAuthenticator::new(&url, &token_config.audiences, *ttl, Arc::new(client))));
+    }
+    Ok(authenticators)
+}
+
+/// Returns the union of the configured authorizers, which are consulted in order.
+///
+/// # Errors
+/// Fails if a kubeconfig is invalid.
+pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Result<UnionAuthorizer> {
+    let build_webhook = |settings: &WebhookSettings| -> Result<kybern_rbac::WebhookAuthorizer> {
+        let context = || format!("authorizer {}", settings.name);
+        let (url, client) = webhook_client(&settings.kubeconfig).with_context(context)?;
+        let client = Arc::new(client.with_timeout(settings.timeout));
+        Ok(kybern_rbac::WebhookAuthorizer::new(settings.clone(), &url, client, clock.clone()))
+    };
+    let build = |kind: &AuthorizerKind<WebhookSettings>| match kind {
+        AuthorizerKind::Node => Ok(AuthorizerKind::Node),
+        AuthorizerKind::Rbac => Ok(AuthorizerKind::Rbac),
+        AuthorizerKind::Webhook(settings) => build_webhook(settings).map(AuthorizerKind::Webhook),
+    };
+    Ok(UnionAuthorizer::with_authorizers(config.authorizers.iter().map(build).collect::<Result<_>>()?))
+}
+
+/// Returns the audit webhook, if one is configured.
+///
+/// # Errors
+/// Fails if its kubeconfig is invalid.
+pub(super) fn audit_webhook(config: &ExternalConfig, metrics: &mut Registry) -> Result<Option<Arc<Webhook>>> {
+    let Some(path) = &config.audit_webhook else { return Ok(None) };
+    let (url, client) = webhook_client(path).context("--audit-webhook-config-file")?;
+    Ok(Some(Webhook::new(&url, Arc::new(client), metrics)))
+}
+
+fn issuer_client(ca_pem: &str) -> Result<Arc<dyn HttpClient>> {
+    let (trust, error_context) = match ca_pem {
+        "" => (
+            TrustSource::System,
+            "this machine has no CAs; install ca-certificates, or set the issuer's certificateAuthority",
+        ),
+        pem => (TrustSource::Pem(pem.as_bytes()), "certificateAuthority is invalid"),
+    };
+    let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
+    let tls = tls_config_with_trust(trust, &protocols).context(error_context)?;
+    Ok(Arc::new(Fetcher::new(tls, None)))
+}

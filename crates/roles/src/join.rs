@@ -1,0 +1,188 @@
+//! Joining a cluster: a new server gets the cluster's keys and the members' addresses from an existing server, which it
+//! verifies against the CA hash in the join token. This module has both the client and the server side.
+
+use super::certificates::CertificateManager;
+use anyhow::{Context, Result, anyhow, bail};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use kybern_api::attributes::UserInfo;
+use kybern_api::error::Status;
+use kybern_apiserver::{PathHandler, PathResponse};
+use kybern_authn::join::{JoinToken, SERVER_BUNDLE_PATH};
+use kybern_authn::pki::{self, ClusterKeys};
+use kybern_client::http::Connector;
+use kybern_client::transport::Transport;
+use kybern_config::ServerConfig;
+use kybern_raftstore::node::RaftStore;
+use kybern_raftstore::store::Error as StoreError;
+use kybern_upgrade::level;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+/// Maximum time that a joining server waits for the server given with `--server`.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time that a joining server retries while its token is rejected.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between attempts while the server does not respond.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum size of a `JoinResponse` in bytes.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+/// The response to a joining server.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct JoinResponse {
+    /// All keys ([`ClusterKeys::to_bundle`]).
+    bundle: String,
+    /// The cluster's ID.
+    #[serde(rename = "cluster")]
+    pub(super) cluster_id: String,
+    /// The member ID that is assigned to the joining server.
+    #[serde(rename = "member")]
+    pub(super) member_id: u64,
+    /// The members' peer addresses.
+    pub(super) peers: Vec<String>,
+    /// The feature level that the cluster has agreed on, which determines the features that servers may use. Older
+    /// servers do not send it.
+    #[serde(default)]
+    pub(super) level: u32,
+}
+
+impl JoinResponse {
+    /// Returns the cluster's keys, which the caller saves in the data directory.
+    pub(super) fn keys(&self) -> Result<ClusterKeys> {
+        Ok(ClusterKeys::from_bundle(&self.bundle)?)
+    }
+}
+
+/// Returns the path of the file with the members' addresses.
+fn peers_file(data_dir: &Path) -> PathBuf {
+    kybern_keys::dir(data_dir).join("peers.json")
+}
+
+/// Saves the members' addresses, which a server needs on restart if it was stopped before it became a member. The file
+/// also lets a server detect that it has lost its store: the file then exists, but the store does not.
+///
+/// # Errors
+/// Fails if the file system returns an error.
+pub(super) fn save_peers(data_dir: &Path, peers: &[String]) -> Result<()> {
+    let restrict_dir = true;
+    Ok(pki::write_private(&peers_file(data_dir), &kybern_json::to_vec(peers)?, restrict_dir)?)
+}
+
+/// Returns the saved addresses. A missing file is not an error, because a member finds the others in its store.
+pub(super) fn load_peers(data_dir: &Path) -> Vec<String> {
+    let content = std::fs::read(peers_file(data_dir)).ok();
+    content.and_then(|bytes| kybern_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Sends a join request to the server at `url`. Retries until that server is up. A rejected token is only retried for
+/// `TOKEN_TIMEOUT`.
+///
+/// # Errors
+/// Fails if the token is invalid or rejected, the server belongs to another cluster, or the timeout expires.
+pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<JoinResponse> {
+    let text = config.token.as_deref().context("a token is needed to join")?;
+    let token: JoinToken = text.parse().context("--token can't be used")?;
+    let tls = Arc::new(kybern_authn::tls::pinned_client(token.ca_hash)?);
+    let client: Client<Connector, Full<Bytes>> = Client::builder(TokioExecutor::new()).build(Connector::new(tls));
+    let deadline = tokio::time::Instant::now() + JOIN_TIMEOUT;
+    let token_deadline = tokio::time::Instant::now() + TOKEN_TIMEOUT;
+    loop {
+        let request = http::Request::post(format!("{}{SERVER_BUNDLE_PATH}", url.trim_end_matches('/')))
+            .header("authorization", format!("Bearer {}", token.bearer()))
+            .body(Full::default())?;
+        let last_error = match client.request(request).await {
+            Ok(response) => {
+                let code = response.status();
+                let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+                    .collect()
+                    .await
+                    .map_err(|e| anyhow!(e))?
+                    .to_bytes();
+                match code.as_u16() {
+                    200 => return kybern_json::from_slice(&body).context("cannot read the server's response"),
+                    // The first server may not have written the token and the roles yet.
+                    401 | 403 if tokio::time::Instant::now() < token_deadline => {
+                        "the token is not known yet".to_owned()
+                    }
+                    401 => bail!(
+                        "{url} rejected the token: it is invalid or has expired; create a new one with `kybern token create --role server`"
+                    ),
+                    403 => bail!(
+                        "this token is for nodes, not for servers; create one with `kybern token create --role server`"
+                    ),
+                    _ => Status::from_json(code.as_u16(), &body).map_or_else(|| format!("HTTP {code}"), |s| s.message),
+                }
+            }
+            Err(e) => {
+                let text = format!("{:#}", anyhow!(e));
+                if text.contains("pinned") || text.contains("certificate") {
+                    bail!("{url} is not a server of the cluster that created this token ({text})");
+                }
+                text
+            }
+        };
+        if tokio::time::Instant::now() > deadline {
+            bail!("cannot join the cluster at {url} within {} s: {last_error}", JOIN_TIMEOUT.as_secs());
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The server side of a join: returns the cluster's keys to authorized clients. [`kybern_apiserver::own_routes`] says
+/// who they are.
+pub(super) struct JoinHandler {
+    cert_manager: Arc<CertificateManager>,
+    store: Weak<RaftStore>,
+    api: OnceLock<Weak<dyn Transport>>,
+}
+
+impl JoinHandler {
+    pub(super) fn new(cert_manager: Arc<CertificateManager>, store: &Arc<RaftStore>) -> Self {
+        Self { cert_manager, store: Arc::downgrade(store), api: OnceLock::new() }
+    }
+
+    /// Sets the server's API. It cannot be passed to `new`, because the API server is created after its handlers.
+    pub(super) fn set_api(&self, api: &Arc<dyn Transport>) {
+        self.api.set(Arc::downgrade(api)).ok();
+    }
+}
+
+#[async_trait::async_trait]
+impl PathHandler for JoinHandler {
+    async fn post(&self, user: &UserInfo, _body: Bytes) -> Result<PathResponse, Status> {
+        let unavailable = |e: StoreError| Status::new(kybern_api::error::Reason::ServiceUnavailable, e.to_string());
+        let store = self.store.upgrade().ok_or_else(|| unavailable(StoreError::Stopped))?;
+        let member_id = store.allocate_id().await.map_err(unavailable)?;
+        let api = self.api.get().and_then(Weak::upgrade).ok_or_else(|| unavailable(StoreError::Stopped))?;
+        let level = level::load(&*api).await.map_err(|error| Status::internal(format!("{error:#}")))?;
+        let response = JoinResponse {
+            bundle: self.cert_manager.keys().to_bundle().map_err(|e| Status::internal(e.to_string()))?,
+            cluster_id: store.cluster().to_owned(),
+            member_id,
+            peers: store.members().into_iter().map(|m| m.member.peer).collect(),
+            level,
+        };
+        tracing::info!(user = %user.name, member = member_id, "a server is joining the cluster");
+        kybern_json::to_vec(&response).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saved_peers_are_loaded() {
+        let home = tempfile::tempdir().unwrap();
+        assert!(load_peers(home.path()).is_empty());
+        let peers = ["10.0.0.1:2380".to_owned(), "10.0.0.2:2380".to_owned()];
+        save_peers(home.path(), &peers).unwrap();
+        assert_eq!(load_peers(home.path()), peers);
+    }
+}

@@ -1,0 +1,228 @@
+//! The leader's work on join tokens: it stores the tokens from the first server's flags, and replaces server tokens
+//! with their hashes once the feature level allows that.
+
+use super::bootstrap::create_or_update;
+use anyhow::{Context, Result};
+use kybern_api::error::Reason;
+use kybern_authn::bootstrap_token::{NAMESPACE, SECRET_TYPE};
+use kybern_authn::join::{JoinToken, Role};
+use kybern_authn::token_hash::TokenHasher;
+use kybern_client::informer::Informer;
+use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::Value;
+use kybern_upgrade::level;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The field manager for writes to tokens.
+pub(super) const FIELD_MANAGER: &str = "kybern-join-tokens";
+/// Delay before a failed attempt to hash the tokens is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+fn secrets() -> Resource {
+    Resource::new("", "v1", "secrets")
+}
+
+fn all_tokens() -> Selection {
+    Selection { namespace: NAMESPACE.to_owned(), fields: format!("type={SECRET_TYPE}"), ..Selection::default() }
+}
+
+/// Returns the form in which a new token's Secret is stored at the cluster's feature level.
+///
+/// # Errors
+/// Fails if the level is needed and cannot be read.
+pub(crate) async fn stored_form(api: &dyn Transport, hasher: &TokenHasher, secret: Value) -> Result<Value> {
+    let Some(hashed) = hasher.hashed_secret(&secret) else { return Ok(secret) };
+    Ok(if level::load(api).await? >= level::HASHED_SERVER_TOKENS { hashed } else { secret })
+}
+
+/// Stores the tokens from the first server's flags, unless they exist.
+///
+/// # Errors
+/// Returns the first error; the caller retries.
+pub(super) async fn store_configured(
+    api: &dyn Transport,
+    hasher: &TokenHasher,
+    tokens: &[(Role, JoinToken)],
+) -> Result<()> {
+    for (role, token) in tokens {
+        let secret = token.to_secret(*role, None, "set by the flags of the first server");
+        create_or_update(api, stored_form(api, hasher, secret).await?).await?;
+    }
+    Ok(())
+}
+
+/// Hashes the server tokens whenever a token or the feature level changes, until `cancel` is cancelled.
+pub(super) async fn run_hashing(writer: Writer, hasher: TokenHasher, cancel: CancellationToken) {
+    let informers_cancel = cancel.child_token();
+    let _stop_informers = informers_cancel.clone().drop_guard();
+    let watch = |selection| {
+        Informer::start(writer.transport().clone(), secrets(), selection, None, informers_cancel.clone()).subscribe()
+    };
+    let (mut token_changes, mut level_changes) = (watch(all_tokens()), watch(level::selection()));
+    let work = async {
+        loop {
+            tokio::select! {
+                Some(_) = token_changes.recv() => {}
+                Some(_) = level_changes.recv() => {}
+                else => return,
+            }
+            while token_changes.try_recv().is_ok() {}
+            while let Err(error) = hash_server_tokens(&writer, &hasher).await {
+                tracing::warn!("cannot hash the server join tokens: {error:#}");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    };
+    cancel.run_until_cancelled(work).await;
+}
+
+/// Replaces each server token that is stored in plain text with its hash, or logs why it has to stay as it is.
+async fn hash_server_tokens(writer: &Writer, hasher: &TokenHasher) -> Result<()> {
+    let (api, resource) = (writer.transport().as_ref(), secrets());
+    let agreed_level = level::load(api).await?;
+    let mut result = Ok(());
+    for object in api.list(&resource, &all_tokens()).await?.items {
+        let Some(mut hashed) = hasher.hashed_secret(&object.tree()?) else { continue };
+        let name = object.metadata.name.as_str();
+        if let Some(reason) = obstacle_to_hashing(&hashed, agreed_level) {
+            tracing::warn!(name, "a server join token is readable by everyone who can read Secrets: {reason}");
+            continue;
+        }
+        hashed["apiVersion"] = "v1".into();
+        hashed["kind"] = "Secret".into();
+        let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name, subresource: "" };
+        match writer.update(path, &hashed).await {
+            Ok(_) => tracing::info!(name, "replaced a server join token with its hash"),
+            Err(status) if status.reason == Reason::NotFound => {}
+            Err(status) => result = Err(status).with_context(|| format!("cannot update the Secret {name}")),
+        }
+    }
+    result
+}
+
+/// Returns the reason why a token must stay in plain text, and the remedy.
+fn obstacle_to_hashing(secret: &Value, agreed_level: u32) -> Option<&'static str> {
+    // `true` in base64.
+    const TRUE: &str = "dHJ1ZQ==";
+    if agreed_level < level::HASHED_SERVER_TOKENS {
+        Some("older servers could not verify its hash; finish the upgrade with `kybern upgrade`")
+    } else if secret["immutable"] == true {
+        Some("its Secret is immutable; replace the token")
+    } else if secret["data"]["usage-bootstrap-signing"] == TRUE {
+        Some("it signs cluster-info; use another token for that")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_authn::pki::ClusterKeys;
+    use kybern_authn::{Authentication, TokenConfig};
+    use kybern_json::json;
+    use kybern_testkit::{Builder, START_TIME, TestServer, wait_until};
+
+    const BEARER: &str = "abcdef.0123456789abcdef";
+    /// The secret part of `BEARER` in base64.
+    const ENCODED_SECRET: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+
+    /// Starts a server with the real authenticators.
+    async fn start() -> (TestServer, Writer, TokenHasher) {
+        let keys = ClusterKeys::create(START_TIME.parse().unwrap()).unwrap();
+        let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).unwrap();
+        let server = Builder::default().authenticator(authentication.authenticator).start().await;
+        let writer = Writer::new(server.admin(), FIELD_MANAGER, 0);
+        (server, writer, TokenHasher::new(&keys))
+    }
+
+    /// Returns a server token as the releases with feature level 1 store it.
+    fn level_1_secret(id: &str) -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
+            "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"},
+            "data": {"token-secret": ENCODED_SECRET},
+            "stringData": {
+                "token-id": id, "usage-bootstrap-authentication": "true",
+                "auth-extra-groups": "system:bootstrappers:kybern:servers",
+                "description": "set by the flags of the first server",
+            },
+        })
+    }
+
+    async fn stored(server: &TestServer, id: &str) -> String {
+        let object = server.admin().get(&secrets(), NAMESPACE, &format!("bootstrap-token-{id}")).await;
+        object.unwrap().tree().unwrap().to_string()
+    }
+
+    async fn status_with(server: &TestServer, bearer: &str) -> u16 {
+        server.call_as(bearer, "GET", "/api", &Value::Null).await.code
+    }
+
+    #[tokio::test]
+    async fn an_existing_server_token_keeps_working_and_is_hashed_when_the_level_is_raised() {
+        let (server, writer, hasher) = start().await;
+        let mut secret = level_1_secret("abcdef");
+        let copy = secret.to_string();
+        secret["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": copy});
+        create_or_update(&*server.admin(), secret).await.unwrap();
+        let original = stored(&server, "abcdef").await;
+        hash_server_tokens(&writer, &hasher).await.unwrap();
+        assert_eq!(stored(&server, "abcdef").await, original, "older servers must still be able to verify it");
+        assert_eq!(status_with(&server, BEARER).await, 200);
+
+        let cancel = CancellationToken::new();
+        let task = tokio::spawn(run_hashing(writer, hasher, cancel.clone()));
+        level::raise(&*server.admin(), level::HASHED_SERVER_TOKENS).await.unwrap();
+        let wait_until_hashed = async |id: &str| {
+            let is_hashed = async || {
+                let text = stored(&server, id).await;
+                if text.contains(ENCODED_SECRET) { Err(text.into()) } else { Ok(()) }
+            };
+            wait_until("the hash", is_hashed).await;
+        };
+        wait_until_hashed("abcdef").await;
+        // An older `kybern token create` still writes plain text.
+        create_or_update(&*server.admin(), level_1_secret("latest")).await.unwrap();
+        wait_until_hashed("latest").await;
+        assert_eq!(status_with(&server, BEARER).await, 200);
+        assert_eq!(status_with(&server, "latest.0123456789abcdef").await, 200);
+        assert_eq!(status_with(&server, "abcdef.0123456789abcdeg").await, 401);
+        cancel.cancel();
+        task.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_server_tokens_are_stored_hashed_and_only_from_level_2() {
+        let cases = [(1, Role::Server, true), (2, Role::Server, false), (2, Role::Agent, true)];
+        for (agreed_level, role, is_plain) in cases {
+            let (server, writer, hasher) = start().await;
+            level::raise(&*server.admin(), agreed_level).await.unwrap();
+            let token = JoinToken::parse_for_cluster(BEARER, b"a CA").unwrap();
+            store_configured(&*server.admin(), &hasher, &[(role, token)]).await.unwrap();
+            let text = stored(&server, "abcdef").await;
+            assert_eq!(text.contains(ENCODED_SECRET), is_plain, "{agreed_level} {role:?}");
+            hash_server_tokens(&writer, &hasher).await.unwrap();
+            assert_eq!(stored(&server, "abcdef").await, text);
+            assert_eq!(status_with(&server, BEARER).await, 200);
+        }
+    }
+
+    #[tokio::test]
+    async fn tokens_that_need_their_plain_text_are_left_alone() {
+        let (server, writer, hasher) = start().await;
+        level::raise(&*server.admin(), level::HASHED_SERVER_TOKENS).await.unwrap();
+        let (mut frozen, mut signer) = (level_1_secret("frozen"), level_1_secret("signer"));
+        frozen["immutable"] = true.into();
+        signer["stringData"]["usage-bootstrap-signing"] = "true".into();
+        for secret in [frozen, signer, level_1_secret("normal")] {
+            create_or_update(&*server.admin(), secret).await.unwrap();
+        }
+        hash_server_tokens(&writer, &hasher).await.unwrap();
+        for (id, is_plain) in [("frozen", true), ("signer", true), ("normal", false)] {
+            assert_eq!(stored(&server, id).await.contains(ENCODED_SECRET), is_plain, "{id}");
+        }
+    }
+}

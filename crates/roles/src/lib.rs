@@ -1,0 +1,58 @@
+//! The roles of this program: server and agent.
+
+pub mod agent;
+mod bootstrap;
+pub(crate) mod certificates;
+mod etcd;
+pub(crate) mod external;
+mod join;
+pub(crate) mod join_tokens;
+mod key_encryption;
+mod leader_tasks;
+mod live_settings;
+pub(crate) mod members;
+#[cfg(test)]
+mod own_routes_test;
+mod process_metrics;
+mod reload;
+mod request_metrics;
+pub mod server;
+mod signer;
+pub(crate) mod snapshots;
+mod store_member;
+mod supervise;
+#[cfg(test)]
+mod test_server;
+mod upgrade_handler;
+mod vip;
+mod witness;
+
+use anyhow::Result;
+use kybern_support::runtime::AsyncRuntime;
+use tokio_util::sync::CancellationToken;
+
+/// Returns a token that is cancelled when the process receives SIGTERM or SIGINT.
+///
+/// # Errors
+/// Fails if the signal handlers cannot be installed.
+pub(crate) fn shutdown_token() -> Result<CancellationToken> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = CancellationToken::new();
+    let stop_on_signal = stop.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        tracing::info!("stopping");
+        stop_on_signal.cancel();
+    });
+    Ok(stop)
+}
+
+/// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.
+pub(crate) fn runtime() -> Result<AsyncRuntime> {
+    let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
+    Ok(AsyncRuntime::multi_thread(threads)?)
+}

@@ -1,0 +1,504 @@
+//! A server: a member of the store with an API server and, on the leader, the controllers and the scheduler.
+
+use super::certificates::{self, CertificateManager, KeyReceiver};
+use super::etcd::{self, EtcdServer};
+use super::join::JoinHandler;
+use super::key_encryption::{self, KeyEncryptor};
+use super::leader_tasks::{LeaderMetrics, LeaderTasks};
+use super::live_settings::{LiveSettings, SettingsUpdater, run_snapshots};
+use super::members::{self, ServersHandler};
+use super::snapshots::{self, SnapshotHandler, SnapshotSource};
+use super::store_member::{StoreMember, ensure_member};
+use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
+use super::{bootstrap, external, process_metrics, supervise, vip, witness};
+use anyhow::{Context, Result, anyhow};
+use kybern_api::certificates::SERVERS_GROUP;
+use kybern_api::environment::{SystemClock, SystemIdGenerator};
+use kybern_apiserver::audit::{Audit, FanoutSink, Log, Policy, Sink, Webhook};
+use kybern_apiserver::nodes::peers::GrpcPeers;
+use kybern_apiserver::{ApiServer, Dependencies, HealthStatus, PathHandler};
+use kybern_authn::join::{JoinToken, Role, SERVER_BUNDLE_PATH};
+use kybern_authn::pki::{ClusterKeys, San};
+use kybern_authn::tls;
+use kybern_authn::{Authentication, TokenConfig};
+use kybern_client::http::Connector;
+use kybern_client::transport::Transport;
+use kybern_client::write::Writer;
+use kybern_config::cli::ServerArgs;
+use kybern_config::{Component, ServerConfig};
+use kybern_kube_state::KubeStateListener;
+use kybern_manifests::{Helm, ManifestController};
+use kybern_raftstore::node::RaftStore;
+use kybern_raftstore::store::Store;
+use kybern_rbac::MASTERS_GROUP;
+use kybern_reconcile::events::EventRecorder;
+use kybern_support::defaults::CLUSTER_DOMAIN;
+use kybern_support::telemetry;
+use kybern_upgrade::{HostUpgrader, level};
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Endpoint;
+
+/// Timeout for connections to other servers.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a server until the process is stopped.
+///
+/// # Errors
+/// Returns an error that states the cause and how to fix it.
+pub fn run(args: ServerArgs) -> Result<()> {
+    let config = ServerConfig::resolve(args.clone())?;
+    // Client requests run on a separate runtime, so that a flood of them cannot starve the watch caches, the
+    // controllers or Lease renewals. The store has threads of its own.
+    let client_runtime = super::runtime()?;
+    super::runtime()?.block_on(async {
+        let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
+        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let updater = SettingsUpdater::start(args, &config, telemetry.log_level.clone())?;
+        let stop = super::shutdown_token()?;
+        let upgrader = HostUpgrader::start("server", &config.data_dir, stop.clone())?;
+        let result = serve(config, updater, upgrader.clone(), client_runtime.handle(), stop).await;
+        upgrader.record_exit(&result);
+        result
+    })
+}
+
+pub(super) async fn serve(
+    config: ServerConfig,
+    updater: SettingsUpdater,
+    upgrader: HostUpgrader,
+    client_runtime: &Handle,
+    stop: CancellationToken,
+) -> Result<()> {
+    tls::provider().as_ref().clone().install_default().ok();
+    if config.is_witness {
+        return witness::serve(config, updater, upgrader, stop).await;
+    }
+    // Open the port first, so that a conflict is reported before any data is created.
+    let listener = listen(config.api_port, "https-listen-port").await?;
+    let kube_state_listener = match config.kube_state_metrics_port {
+        Some(port) => Some(listen(port, "kube-state-metrics-port").await?),
+        None => None,
+    };
+    let etcd_listener = etcd::listen(&config).await?;
+    let mut metrics = Registry::default();
+    supervise::register_metrics(&mut metrics);
+    let member = StoreMember::start(&config, &mut metrics).await?;
+    supervise::monitor_stalls(client_runtime);
+    let peers = member.peers.clone();
+    let upgrade_handler = Arc::new(UpgradeHandler::new(upgrader));
+    let server = Server::new(config, member, updater.settings(), upgrade_handler, metrics)?;
+    let reload_task = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
+    // Start this before waiting for a quorum, which the servers could never reach with expired certificates.
+    let manager = server.cert_manager.clone();
+    let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
+    let api_task = server.serve_api(listener, client_runtime, &stop)?;
+    // Check `--server` too, because a server also has no peers after `kybern server recover`. A recovered server's
+    // `--token` is the one that it once joined with, and must not be stored as a new cluster's token.
+    let creates_cluster = peers.is_none() && server.config.join_url.is_none();
+    let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
+    match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
+        Some(result) => result.context("cannot become a member of the cluster")?,
+        None => return Ok(()),
+    }
+    level::check_cluster_level(&*server.transport).await?;
+    let controller = server.manifest_controller(&stop);
+    let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
+    let kube_state_task = server.serve_kube_state(kube_state_listener, client_runtime, &stop)?;
+    let etcd_task = etcd_listener.map(|listener| server.serve_etcd(listener, client_runtime, &stop)).transpose()?;
+    let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
+        .into_iter()
+        .chain(kube_state_task)
+        .chain(etcd_task);
+    server.run(started_tasks, stop).await
+}
+
+/// A server whose store has started.
+struct Server {
+    config: ServerConfig,
+    cert_manager: Arc<CertificateManager>,
+    store: Arc<RaftStore>,
+    /// Encrypts the keys on disk. None if no key management service is used.
+    key_encryptor: Option<KeyEncryptor>,
+    audit: AuditOutputs,
+    leader_metrics: LeaderMetrics,
+    snapshot_source: Arc<SnapshotSource>,
+    /// The metric for the time of the last scheduled snapshot.
+    last_snapshot_time: Gauge,
+    live_settings: LiveSettings,
+    api: ApiServer,
+    /// In-process transport to `api`.
+    transport: Arc<dyn Transport>,
+    peers: Arc<GrpcPeers>,
+}
+
+impl Server {
+    /// Creates the API server and what it depends on.
+    fn new(
+        config: ServerConfig,
+        member: StoreMember,
+        live_settings: LiveSettings,
+        upgrade_handler: Arc<UpgradeHandler>,
+        mut metrics: Registry,
+    ) -> Result<Self> {
+        let StoreMember { cert_manager, key_encryptor, store, clock, .. } = member;
+        let audit = AuditOutputs::open(&config, clock, &mut metrics)?;
+        let kms_check = key_encryptor.iter().map(|encryptor| (key_encryption::READYZ_CHECK, encryptor.health()));
+        let checks = kms_check.chain([("disk", store.disk_health()), ("data", store.data_health())]).collect();
+        let leader_metrics = LeaderMetrics::default();
+        leader_metrics.register(&mut metrics);
+        process_metrics::register(&mut metrics);
+        let last_snapshot_time = snapshots::register_metric(&mut metrics);
+        let source = Arc::new(SnapshotSource {
+            manager: cert_manager.clone(),
+            store: Arc::downgrade(&store),
+            clock,
+            server: config.name.clone(),
+        });
+        let observability = Observability { metrics, audit: audit.to_audit(), checks };
+        let join_handler = Arc::new(JoinHandler::new(cert_manager.clone(), &store));
+        let handlers: Vec<(&str, Arc<dyn PathHandler>)> = vec![
+            (SERVER_BUNDLE_PATH, join_handler.clone()),
+            (members::PATH, Arc::new(ServersHandler::new(&store))),
+            (snapshots::SNAPSHOT_API_PATH, Arc::new(SnapshotHandler(source.clone()))),
+            (kybern_upgrade::PATH, upgrade_handler.clone()),
+            (kybern_upgrade::WITNESS_PATH, Arc::new(WitnessUpgradeHandler::new(&store))),
+        ];
+        let api = api_server(&config, &cert_manager, &store, clock, handlers, observability)?;
+        let peers = Arc::new(grpc_peers(&cert_manager, &api, store.id())?);
+        api.nodes().set_peers(peers.clone());
+        upgrade_handler.set_nodes(api.nodes().clone());
+        let transport: Arc<dyn Transport> = Arc::new(api.loopback_transport());
+        join_handler.set_api(&transport);
+        Ok(Self {
+            config,
+            cert_manager,
+            store,
+            key_encryptor,
+            audit,
+            leader_metrics,
+            snapshot_source: source,
+            last_snapshot_time,
+            live_settings,
+            api,
+            transport,
+            peers,
+        })
+    }
+
+    /// Serves the API on `client_runtime`.
+    fn serve_api(
+        &self,
+        listener: TcpListener,
+        client_runtime: &Handle,
+        stop: &CancellationToken,
+    ) -> Result<JoinHandle<()>> {
+        let tls = Arc::new(tls::api_server(self.cert_manager.serving_identity.clone())?);
+        let (api, shutdown) = (self.api.clone(), stop.clone());
+        let serve = async move { api.serve(listener, Some(tls), shutdown).await };
+        Ok(supervise::spawn_listener("api", client_runtime, stop, Box::pin(serve)))
+    }
+
+    /// Serves the etcd API on `client_runtime`.
+    fn serve_etcd(
+        &self,
+        listener: TcpListener,
+        client_runtime: &Handle,
+        stop: &CancellationToken,
+    ) -> Result<JoinHandle<()>> {
+        let (cert_manager, store, api) = (self.cert_manager.clone(), self.store.clone(), self.api.clone());
+        let dir = self.config.data_dir.join("server");
+        let server = EtcdServer { cert_manager, store, api, clock: self.snapshot_source.clock, dir };
+        server.start(listener, client_runtime, stop.clone())
+    }
+
+    /// Serves the metrics that kube-state-metrics would export, if a port is configured.
+    fn serve_kube_state(
+        &self,
+        listener: Option<TcpListener>,
+        client_runtime: &Handle,
+        stop: &CancellationToken,
+    ) -> Result<Option<JoinHandle<()>>> {
+        let Some(listener) = listener else { return Ok(None) };
+        let server = KubeStateListener::new(self.api.clone(), self.cert_manager.serving_identity.clone())?;
+        let serve = Box::pin(server.run(listener, stop.clone()));
+        Ok(Some(supervise::spawn_listener("kube-state-metrics", client_runtime, stop, serve)))
+    }
+
+    /// Runs the controllers and the scheduler whenever this server is the leader. The server that creates the cluster
+    /// also stores the configured tokens.
+    fn run_leader_tasks(&self, creates_cluster: bool, stop: &CancellationToken) -> Result<JoinHandle<()>> {
+        let config = &self.config;
+        let tasks = LeaderTasks {
+            api: self.api.clone(),
+            cert_manager: self.cert_manager.clone(),
+            members: self.store.watch_members(),
+            clock: self.snapshot_source.clock,
+            name: config.name.clone(),
+            cluster_cidr: config.cluster_cidr,
+            service_cidr: config.service_cidr,
+            scheduler: self.live_settings.scheduler.clone(),
+            tokens: if creates_cluster { configured_tokens(config, &self.cert_manager.keys())? } else { Vec::new() },
+            disabled_components: config.disabled_components.clone(),
+            metrics: self.leader_metrics.clone(),
+        };
+        let store = self.store.clone();
+        Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
+    }
+
+    /// Returns the controller that applies the files in this server's manifests directory.
+    fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
+        let api = self.transport.clone();
+        // Term 0 turns off the leader check, because every server applies manifests.
+        let writer = Writer::new(api.clone(), kybern_manifests::FIELD_MANAGER, 0);
+        let (clock, ids) = (Arc::new(self.snapshot_source.clock), Arc::new(SystemIdGenerator));
+        let data_dir = self.config.data_dir.clone();
+        ManifestController {
+            server: self.config.name.clone(),
+            disabled_manifests: self.config.disabled_manifests.clone(),
+            api,
+            custom_kinds: self.api.custom_kinds(),
+            members: self.store.watch_members(),
+            leadership: self.store.leadership(),
+            helm: Helm {
+                program: "helm".into(),
+                kubeconfig: self.config.kubeconfig.clone(),
+                home: data_dir.join("server/helm"),
+            },
+            events: EventRecorder::start(writer, kybern_manifests::FIELD_MANAGER, clock, ids, stop.clone()),
+            delays: kybern_manifests::Delays::default(),
+            data_dir,
+        }
+    }
+
+    /// Runs the tasks that require cluster membership until `stop` is cancelled. Then waits for them and for
+    /// `started_tasks`, and closes the store.
+    ///
+    /// # Errors
+    /// Stops and fails if this server's data turns out to be damaged, because the server must not keep serving what it
+    /// has already read from its store. After a restart, the store rejects all requests.
+    async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
+        self.cert_manager.write_kubeconfig()?;
+        let (api, last_snapshot_time) = (self.transport, self.last_snapshot_time);
+        let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
+        let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
+            run_snapshots(source.clone(), api.clone(), last_snapshot_time.clone(), settings.clone(), stop)
+        });
+        let (manager, server, peers) = (self.cert_manager, self.api, self.peers);
+        let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
+            receive_keys_and_reconnect(manager.clone(), server.clone(), peers.clone(), stop)
+        });
+        let key_encryption_task = self
+            .key_encryptor
+            .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
+        let stop_vip = CancellationToken::new();
+        let vip_task = self.config.vip.map(|vip| {
+            let node_ip = IpAddr::from(self.config.address);
+            let store = self.store.clone();
+            supervise::spawn("vip", &stop_vip, move |stop_vip| vip::announce_vip(vip, node_ip, store.clone(), stop_vip))
+        });
+        let audit_webhook_task = self
+            .audit
+            .webhook
+            .map(|webhook| supervise::spawn("audit-webhook", &stop, move |stop| webhook.clone().run(stop)));
+        tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
+        let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;
+        stop.cancel();
+        for task in started_tasks
+            .into_iter()
+            .chain([key_receiver_task, snapshot_task])
+            .chain(key_encryption_task)
+            .chain(audit_webhook_task)
+        {
+            task.await.ok();
+        }
+        if let Some((_, log)) = self.audit.log {
+            log.close();
+        }
+        self.store.shutdown().await;
+        // The store has handed over leadership, so the next leader announces the virtual IP.
+        stop_vip.cancel();
+        if let Some(vip_task) = vip_task {
+            vip_task.await.ok();
+        }
+        damage.map_or(Ok(()), |reason| Err(anyhow!(reason)))
+    }
+}
+
+/// Installs each new set of keys, and reconnects to the other servers whenever this server's certificates change.
+async fn receive_keys_and_reconnect(
+    cert_manager: Arc<CertificateManager>,
+    api: ApiServer,
+    peers: Arc<GrpcPeers>,
+    stop: CancellationToken,
+) {
+    let mut generation = cert_manager.watch_generation();
+    let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.loopback_transport()) };
+    // Reconnect after each renewal, because a certificate is only presented during the handshake.
+    let reconnect = async {
+        while generation.changed().await.is_ok() {
+            peers.reconnect();
+        }
+    };
+    tokio::join!(receiver.run(stop.clone()), stop.run_until_cancelled(reconnect));
+}
+
+/// Binds a port. `flag` is the command-line flag that sets the port, which the error message mentions.
+async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
+    let result = TcpListener::bind(("0.0.0.0", port)).await;
+    let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
+    result.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
+}
+
+/// Opens the audit log.
+fn audit_log(config: &ServerConfig, clock: SystemClock, metrics: &mut Registry) -> Result<Option<(Policy, Arc<Log>)>> {
+    let Some((policy, settings)) = &config.audit else { return Ok(None) };
+    let log = Log::open(settings.clone(), Arc::new(clock), metrics)
+        .with_context(|| format!("cannot open the audit log {}", settings.path.display()))?;
+    Ok(Some((policy.clone(), Arc::new(log))))
+}
+
+/// The audit log and the audit webhook.
+struct AuditOutputs {
+    /// None if auditing is disabled.
+    log: Option<(Policy, Arc<Log>)>,
+    webhook: Option<Arc<Webhook>>,
+}
+
+impl AuditOutputs {
+    fn open(config: &ServerConfig, clock: SystemClock, metrics: &mut Registry) -> Result<Self> {
+        let log = audit_log(config, clock, metrics)?;
+        Ok(Self { log, webhook: external::audit_webhook(&config.external, metrics)? })
+    }
+
+    /// Returns the audit policy and the sink that receives the audit events.
+    fn to_audit(&self) -> Option<Audit> {
+        let (policy, log) = self.log.clone()?;
+        let sink: Arc<dyn Sink> = match self.webhook.clone() {
+            Some(webhook) => Arc::new(FanoutSink(vec![webhook, log])),
+            None => log,
+        };
+        Some(Audit { policy: Arc::new(policy), sink })
+    }
+}
+
+/// Metrics, audit log and health checks.
+struct Observability {
+    metrics: Registry,
+    audit: Option<Audit>,
+    checks: Vec<(&'static str, HealthStatus)>,
+}
+
+fn api_server(
+    config: &ServerConfig,
+    cert_manager: &Arc<CertificateManager>,
+    store: &Arc<RaftStore>,
+    clock: SystemClock,
+    handlers: Vec<(&str, Arc<dyn PathHandler>)>,
+    observability: Observability,
+) -> Result<ApiServer> {
+    let keys = cert_manager.keys();
+    let token_config = TokenConfig::for_domain(CLUSTER_DOMAIN);
+    let authentication = Authentication::with_external(
+        &keys,
+        &token_config,
+        external::authenticators(&config.external, &token_config)?,
+    )?;
+    cert_manager.set_authenticator(authentication.x509);
+    let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
+    settings.member_id = store.id();
+    if !config.disabled_components.contains(&Component::Ingress) {
+        settings.system_objects.push(bootstrap::ingress_account());
+    }
+    settings.front_proxy = Some(cert_manager.front_proxy());
+    settings.console = config.console.clone();
+    settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, ..settings.ranges };
+    // If the built-in resource metrics API is disabled, users can install another server for it.
+    let has_resource_metrics = !config.disabled_components.contains(&Component::ResourceMetrics);
+    Ok(ApiServer::new(Dependencies {
+        config: settings,
+        store: store.clone(),
+        clock: Arc::new(clock),
+        ids: Arc::new(SystemIdGenerator),
+        authenticator: authentication.authenticator,
+        authorizer: Arc::new(external::authorizer(&config.external, Arc::new(clock))?),
+        admission: Arc::new(kybern_admission::Chain::new(&config.admission)?),
+        issuer: Some(authentication.issuer),
+        encryptor: cert_manager.clone(),
+        kinds: kybern_api::kinds::table()
+            .iter()
+            .cloned()
+            .chain(kybern_api::kinds::metrics::defs().into_iter().filter(|_| has_resource_metrics))
+            .map(Arc::new)
+            .collect(),
+        path_handlers: handlers.into_iter().map(|(path, handler)| (path.to_owned(), handler)).collect(),
+        audit: observability.audit,
+        health_checks: observability.checks,
+        metrics: observability.metrics,
+    }))
+}
+
+/// Returns the connections to the other servers. They are used to relay streams to nodes that are connected to another
+/// server.
+fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64) -> Result<GrpcPeers> {
+    let (identity, trust) = cert_manager.relay_credentials.clone();
+    let tls = Arc::new(tls::client(trust, Some(identity))?);
+    let connect = move |address: &str| {
+        let uri = http::Uri::try_from(format!("http://{address}")).unwrap_or_default();
+        Endpoint::from(uri)
+            .connect_timeout(PEER_CONNECT_TIMEOUT)
+            .connect_with_connector_lazy(Connector::new(tls.clone()))
+    };
+    Ok(GrpcPeers::new(store_id, api.servers(), Arc::new(connect)))
+}
+
+/// Returns the configuration for this server's certificates and the administrator's kubeconfig. The DNS names of the
+/// `kubernetes` Service are added when the serving certificate is issued.
+pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
+    // The `kubernetes` Service has the first address in each Service range.
+    let service_ips = config.service_cidr.addresses_at(1).map(|a| a.to_string());
+    let own_names = [config.name.clone(), config.address.to_string()];
+    let vip = config.vip.map(|a| a.to_string());
+    let names = own_names.into_iter().chain(service_ips).chain(vip).chain(config.sans.iter().cloned());
+    let api_address = SocketAddr::new(config.vip.unwrap_or(config.address.into()), config.api_port);
+    certificates::CertificateConfig {
+        name: config.name.clone(),
+        address: config.address.to_string(),
+        url: format!("https://{api_address}"),
+        sans: names.map(|n| San::host(&n)).collect(),
+        domain: CLUSTER_DOMAIN,
+        // A witness has no API of its own, so it needs permission to read the cluster's keys from the servers' APIs.
+        groups: if config.is_witness { &[MASTERS_GROUP] } else { &[SERVERS_GROUP] },
+        kubeconfig: (!config.is_witness).then(|| config.kubeconfig.clone()),
+        kubeconfig_mode: config.kubeconfig_mode,
+    }
+}
+
+/// Returns the tokens from the first server's flags.
+fn configured_tokens(config: &ServerConfig, keys: &ClusterKeys) -> Result<Vec<(Role, JoinToken)>> {
+    let flags = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
+    let tokens = flags
+        .into_iter()
+        .filter_map(|(role, text, flag)| text.as_ref().map(|token_text| (role, token_text, flag)))
+        .map(|(role, token_text, flag)| {
+            let token = JoinToken::parse_for_cluster(token_text, keys.server_ca.der());
+            Ok((role, token.with_context(|| format!("{flag} can't be used"))?))
+        })
+        .collect::<Result<Vec<_>>>()?;
+    if let [(_, server_token), (_, agent_token)] = tokens.as_slice()
+        && server_token.has_same_secret(agent_token)
+    {
+        tracing::warn!(
+            "--token and --agent-token have the same secret, so everyone who knows the agent token or can read Secrets \
+             can get the cluster's keys; choose different secrets"
+        );
+    }
+    Ok(tokens)
+}

@@ -1,0 +1,245 @@
+//! Starts the store member on a server or a witness. The member creates a cluster, joins one, or resumes its
+//! membership.
+
+use super::certificates::CertificateManager;
+use super::key_encryption::KeyEncryptor;
+use super::server::certificate_config;
+use super::{etcd, join};
+use anyhow::{Context, Result, anyhow, bail};
+use jiff::Timestamp;
+use kybern_api::environment::SystemClock;
+use kybern_authn::join::JoinToken;
+use kybern_authn::pki::ClusterKeys;
+use kybern_authn::tls;
+use kybern_backup::snapshot::restore::new_cluster_id;
+use kybern_config::ServerConfig;
+use kybern_keys::KeyStore;
+use kybern_raftstore::Member;
+use kybern_raftstore::node::{self, RaftStore, StartError};
+use kybern_raftstore::store::Error as StoreError;
+use kybern_support::clock;
+use kybern_upgrade::level;
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Delay before a server tries again to become a member of its cluster.
+const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Metadata key for the address of a member's API.
+pub(super) const API_ADDRESS_KEY: &str = "api";
+
+/// Metadata key for a member's Kybern version.
+pub(super) const VERSION_KEY: &str = "version";
+
+/// Metadata key for the highest feature level that a member supports.
+pub(super) const LEVEL_KEY: &str = "level";
+
+/// The parts that a server and a witness have in common: the cluster's keys, and a member of the store.
+pub(super) struct StoreMember {
+    pub(super) cert_manager: Arc<CertificateManager>,
+    /// Encrypts the keys on disk. None if no key management service is used.
+    pub(super) key_encryptor: Option<KeyEncryptor>,
+    pub(super) store: Arc<RaftStore>,
+    /// Members to join. None if this server creates (or has created) the cluster.
+    pub(super) peers: Option<Vec<String>>,
+    /// The cluster's clock.
+    pub(super) clock: SystemClock,
+}
+
+impl StoreMember {
+    pub(super) async fn start(config: &ServerConfig, metrics: &mut Registry) -> Result<Self> {
+        let (machine_clock, cluster_clock) = (SystemClock::default(), clock::cluster_clock()?);
+        let key_store = Arc::new(KeyStore::load(&config.data_dir)?);
+        let key_encryptor = KeyEncryptor::start(&key_store, config.encryption_provider.as_ref()).await?;
+        let membership =
+            resolve_membership(config, &key_store, clock::ca_creation_time(machine_clock, cluster_clock)).await?;
+        let cert_manager = CertificateManager::new(
+            key_store,
+            certificate_config(config),
+            Arc::new(machine_clock),
+            Arc::new(cluster_clock),
+        )?;
+        let store = start_store(config, &cert_manager, &membership, metrics).await?;
+        Ok(Self { cert_manager, key_encryptor, store, peers: membership.peers, clock: cluster_clock })
+    }
+}
+
+/// Starts this server's member of the store.
+async fn start_store(
+    config: &ServerConfig,
+    cert_manager: &CertificateManager,
+    membership: &Membership,
+    metrics: &mut Registry,
+) -> Result<Arc<RaftStore>> {
+    let mut raft_config = store_config(config, cert_manager, membership)?;
+    raft_config.advertise.meta.extend(etcd::member_metadata(config));
+    raft_config.advertise.meta.extend([super::signer::machine_metadata()]);
+    let result = RaftStore::start(raft_config, metrics).await;
+    let store = result.map_err(|error| with_remedy(config, error))?;
+    // The parent directory is already private, but protect the store itself as well: someone may change the parent's
+    // mode or copy the store elsewhere.
+    std::fs::set_permissions(store_dir(config), std::fs::Permissions::from_mode(0o700))?;
+    Ok(store)
+}
+
+/// The cluster that this server belongs to, and the way it becomes a member.
+struct Membership {
+    /// ID of the cluster, if the server is creating or joining it now. None on a restart.
+    cluster_id: Option<String>,
+    /// This server's member ID. None on a restart.
+    member_id: Option<u64>,
+    /// Members to join. None if this server creates (or has created) the cluster.
+    peers: Option<Vec<String>>,
+}
+
+/// Decides whether to resume an existing membership, join a cluster or create one. The state in the data directory
+/// takes precedence over the flags.
+async fn resolve_membership(
+    config: &ServerConfig,
+    key_store: &KeyStore,
+    ca_creation_time: Timestamp,
+) -> Result<Membership> {
+    let dir = store_dir(config);
+    let stored_identity = RaftStore::identity(&dir).map_err(|error| with_remedy(config, error))?;
+    match (key_store.keys(), stored_identity, &config.join_url) {
+        (Some(keys), Some((cluster_id, member_id)), join_url) => {
+            if join_url.is_some() {
+                check_same_cluster(config, &keys, &cluster_id)?;
+            }
+            let peers = (member_id != RaftStore::FIRST_MEMBER).then(|| join::load_peers(&config.data_dir));
+            Ok(Membership { cluster_id: None, member_id: None, peers })
+        }
+        (None, Some((cluster_id, _)), _) => bail!(
+            "{} holds the store of cluster {cluster_id} but not its keys; restore server/tls or \
+             choose another --data-dir",
+            config.data_dir.display()
+        ),
+        (_, None, Some(url)) => {
+            let response = join::request_join(config, url).await?;
+            // Check this before joining: a member that exits immediately would only raise the size of the quorum.
+            level::check_supported(response.level)?;
+            join::save_peers(&config.data_dir, &response.peers)?;
+            key_store.save(Arc::new(response.keys()?))?;
+            let (cluster_id, member_id) = (Some(response.cluster_id), Some(response.member_id));
+            Ok(Membership { cluster_id, member_id, peers: Some(response.peers) })
+        }
+        (_, None, None) if config.is_witness => {
+            bail!("a witness joins a cluster of two servers; start it with --server and --token")
+        }
+        (Some(_), None, None) if !join::load_peers(&config.data_dir).is_empty() => bail!(
+            "{} is missing, but this server was a member of a cluster; remove {} and start with --server and --token to join it again; without other servers, remove it and restore a snapshot with `kybern snapshot restore`",
+            dir.display(),
+            config.data_dir.join("server").display()
+        ),
+        (keys, None, None) => {
+            if keys.is_none() {
+                key_store.save(Arc::new(ClusterKeys::create(ca_creation_time)?))?;
+            }
+            // The ID is not derived from the keys. Otherwise, if the first server lost its store, the other members
+            // would mistake its new, empty store for the old member, whose log they rely on.
+            let (cluster_id, member_id) = (Some(new_cluster_id()), Some(RaftStore::FIRST_MEMBER));
+            Ok(Membership { cluster_id, member_id, peers: None })
+        }
+    }
+}
+
+/// Creates or joins the cluster, or catches up with it. Waits for a quorum without a time limit, because the other
+/// servers may still be starting.
+///
+/// # Errors
+/// Fails if the store has stopped, or if this server was removed from the cluster.
+pub(super) async fn ensure_member(config: &ServerConfig, store: &RaftStore, peers: Option<&[String]>) -> Result<()> {
+    loop {
+        match store.ensure_member(peers).await {
+            Err(StoreError::NoLeader(reason)) if store.is_removed() => bail!(
+                "{reason}; to join again, remove {} and start with --server and --token",
+                config.data_dir.join("server").display()
+            ),
+            Err(StoreError::NoLeader(reason)) => {
+                tracing::warn!("waiting for a quorum of the servers: {reason}");
+                tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
+            }
+            result => {
+                result?;
+                let member_addresses: Vec<String> = store.members().into_iter().map(|m| m.member.peer).collect();
+                if let Err(error) = join::save_peers(&config.data_dir, &member_addresses) {
+                    tracing::warn!("cannot save the addresses of the servers: {error:#}");
+                }
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// If the error says that the store is damaged, appends advice on how to recover.
+fn with_remedy(config: &ServerConfig, error: StartError) -> anyhow::Error {
+    match error {
+        StartError::Damaged { .. } => anyhow!(
+            "{error}; if the cluster has other servers, remove {} and start with --server and --token to join it again; otherwise remove it and restore a snapshot with `kybern snapshot restore`",
+            config.data_dir.join("server").display()
+        ),
+        other => other.into(),
+    }
+}
+
+/// Checks that the token belongs to the cluster whose data is in the data directory. A member no longer needs its
+/// token, but a token for another cluster suggests that the directory is the wrong one.
+fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster_id: &str) -> Result<()> {
+    let Some(token) = &config.token else { return Ok(()) };
+    let token: JoinToken = token.parse().context("--token can't be used")?;
+    // A token may be older than the current CA.
+    if !keys.is_current_or_former_server_ca(&hex::encode(token.ca_hash)) {
+        bail!(
+            "{} holds the data of cluster {cluster_id}, but the token belongs to another cluster; \
+             choose another --data-dir, or this cluster's server and token",
+            config.data_dir.display()
+        );
+    }
+    Ok(())
+}
+
+fn store_dir(config: &ServerConfig) -> std::path::PathBuf {
+    config.data_dir.join("server/store")
+}
+
+fn store_config(
+    config: &ServerConfig,
+    cert_manager: &CertificateManager,
+    membership: &Membership,
+) -> Result<node::Config> {
+    let (identity, trust) = cert_manager.peer_credentials.clone();
+    let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
+    advertise.meta.insert("name".to_owned(), config.name.clone());
+    advertise.meta.insert(VERSION_KEY.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    advertise.meta.insert(LEVEL_KEY.to_owned(), level::MAX_SUPPORTED_LEVEL.to_string());
+    let log = if config.is_witness {
+        advertise = advertise.into_witness();
+        node::LogLimits::for_witness(kybern_raftstore::disk_usage(&config.data_dir)?)
+    } else {
+        advertise.meta.insert(API_ADDRESS_KEY.to_owned(), format!("{}:{}", config.address, config.api_port));
+        node::LogLimits::default()
+    };
+    Ok(node::Config {
+        data_dir: store_dir(config),
+        cluster: membership.cluster_id.clone(),
+        id: membership.member_id,
+        listen: format!("0.0.0.0:{}", config.peer_port),
+        advertise,
+        tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),
+        tls_client: Arc::new(tls::client(trust, Some(identity))?),
+        timing: config.election_timing,
+        retention: kybern_raftstore::Retention::default(),
+        log,
+        reserve: kybern_raftstore::DiskReserve::default(),
+        disk_probe: Arc::new(kybern_raftstore::disk_usage),
+        lease_prefixes: kybern_apiserver::lease_prefixes(),
+    })
+}
+
+#[cfg(test)]
+mod blocked_threads_test;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,28 @@
+use super::*;
+use kybern_config::cli::ServerArgs;
+use std::path::Path;
+
+/// Resolves the membership of a server with this data directory and without --server.
+async fn resolve(data_dir: &Path) -> Result<Membership> {
+    let config = ServerConfig::resolve(ServerArgs {
+        config: "/nonexistent".into(),
+        node_ip: Some("10.0.0.1".into()),
+        data_dir: Some(data_dir.to_owned()),
+        ..ServerArgs::default()
+    })?;
+    resolve_membership(&config, &KeyStore::load(data_dir)?, Timestamp::from_second(1_900_000_000)?).await
+}
+
+#[tokio::test]
+async fn server_that_lost_its_store_does_not_reuse_its_identity() {
+    let data_dir = tempfile::tempdir().unwrap();
+    let (first, second) = (resolve(data_dir.path()).await.unwrap(), resolve(data_dir.path()).await.unwrap());
+    assert_eq!((first.member_id, second.member_id), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
+    assert_ne!(
+        first.cluster_id, second.cluster_id,
+        "other members must reject the new store, although the keys are the same"
+    );
+    join::save_peers(data_dir.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
+    let error = resolve(data_dir.path()).await.err().unwrap().to_string();
+    assert!(error.contains("is missing") && error.contains("--server"), "{error}");
+}

@@ -1,0 +1,135 @@
+//! Handles requests from `kybern upgrade` on a server. They may target the server itself, a node, or the witness.
+
+use bytes::Bytes;
+use kybern_api::attributes::UserInfo;
+use kybern_api::error::{Reason, Status};
+use kybern_apiserver::nodes::Nodes;
+use kybern_apiserver::{PathHandler, PathResponse};
+use kybern_node_agent::stream::{HOST_PATH, HostHandler};
+use kybern_raftstore::node::RaftStore;
+use kybern_raftstore::{MessageError, MessageHandler};
+use kybern_upgrade::{HostAction, HostRequest, HostUpgrader, decode};
+use kybern_wire::node::Http;
+use kybern_wire::node::open::StreamTarget;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Maximum size of a node's response in bytes. The limit is low because the response only contains a status.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// Handles upgrade requests for this server, and forwards those for nodes.
+pub(super) struct UpgradeHandler {
+    upgrader: HostUpgrader,
+    nodes: OnceLock<Arc<Nodes>>,
+}
+
+impl UpgradeHandler {
+    pub(super) fn new(upgrader: HostUpgrader) -> Self {
+        Self { upgrader, nodes: OnceLock::new() }
+    }
+
+    /// Sets the API server's connections to nodes. They cannot be passed to `new`, because the API server is created
+    /// after its handlers.
+    pub(super) fn set_nodes(&self, nodes: Arc<Nodes>) {
+        self.nodes.set(nodes).ok();
+    }
+
+    async fn forward_to_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
+        let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
+        let nodes = self.nodes.get().ok_or_else(|| unavailable("the server is still starting".into()))?;
+        let request = Http { method: "POST".into(), path: HOST_PATH.into(), body };
+        let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
+        let mut response = Vec::new();
+        while let Some(data) = channel.receiver.recv().await.map_err(|error| unavailable(error.to_string()))? {
+            append_limited(&mut response, &data.bytes)?;
+        }
+        Ok(response.into())
+    }
+}
+
+#[async_trait::async_trait]
+impl PathHandler for UpgradeHandler {
+    async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
+        match decode_request(user, &body, "server")?.node {
+            Some(node) => self.forward_to_node(&node, body).await,
+            None => self.upgrader.handle(body).await,
+        }
+        .map(PathResponse::Json)
+    }
+}
+
+fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
+    if response.len() + part.len() > MAX_RESPONSE_BYTES {
+        return Err(Status::internal(format!("the node's response is larger than {MAX_RESPONSE_BYTES} bytes")));
+    }
+    response.extend_from_slice(part);
+    Ok(())
+}
+
+/// Decodes a request, and logs an installation. `host` is logged as the target if the request names no node.
+fn decode_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostRequest, Status> {
+    let (request, _) = decode(body).map_err(|error| Status::bad_request(format!("{error:#}")))?;
+    if let HostAction::Install(version) = &request.action {
+        tracing::info!(user = %user.name, host, node = request.node, ?version, "installing a new version");
+    }
+    Ok(request)
+}
+
+/// Forwards requests to the witness, which has no API.
+pub(super) struct WitnessUpgradeHandler(Weak<RaftStore>);
+
+impl WitnessUpgradeHandler {
+    pub(super) fn new(store: &Arc<RaftStore>) -> Self {
+        Self(Arc::downgrade(store))
+    }
+}
+
+#[async_trait::async_trait]
+impl PathHandler for WitnessUpgradeHandler {
+    async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
+        decode_request(user, &body, "witness")?;
+        let store =
+            self.0.upgrade().ok_or_else(|| Status::new(Reason::ServiceUnavailable, "the server is stopping"))?;
+        store.ask_witness(body).await.map(PathResponse::Json).map_err(|error| to_status(&error))
+    }
+}
+
+fn to_status(error: &MessageError) -> Status {
+    let reason = match error {
+        MessageError::NoWitness | MessageError::Unsupported => Reason::NotFound,
+        MessageError::Refused(_) => Reason::BadRequest,
+        MessageError::Unavailable(_) => Reason::ServiceUnavailable,
+    };
+    Status::new(reason, error.to_string())
+}
+
+/// Handles the requests that a server forwards to this witness.
+pub(super) struct WitnessMessageHandler(pub(super) HostUpgrader);
+
+#[async_trait::async_trait]
+impl MessageHandler for WitnessMessageHandler {
+    async fn handle(&self, message: Bytes) -> Result<Bytes, String> {
+        HostHandler::handle(&self.0, message).await.map_err(|status| status.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_upgrade::encode;
+
+    #[test]
+    fn node_response_size_is_limited() {
+        let mut response = vec![0; MAX_RESPONSE_BYTES - 1];
+        assert!(append_limited(&mut response, b"a").is_ok());
+        assert!(append_limited(&mut response, b"b").is_err());
+    }
+
+    #[test]
+    fn malformed_requests_are_rejected() {
+        let request = HostRequest { node: None, action: HostAction::Confirm };
+        let check =
+            |body: &Bytes| decode_request(&UserInfo::default(), body, "witness").map_err(|status| status.reason);
+        assert_eq!(check(&encode(&request, &[]).unwrap()), Ok(request));
+        assert_eq!(check(&Bytes::new()), Err(Reason::BadRequest));
+    }
+}

@@ -1,0 +1,14 @@
+//! What the program's commands and features share: safe [`output`], logs and traces, the clock, Tokio runtimes, child
+//! processes, the defaults of flags, and the reading and writing of kubeconfigs and other YAML.
+
+// Must come first, so that all other modules use its macros.
+#[macro_use]
+pub mod output;
+
+pub mod clock;
+pub mod defaults;
+pub mod kubeconfig;
+pub mod process;
+pub mod runtime;
+pub mod telemetry;
+pub mod yaml;
