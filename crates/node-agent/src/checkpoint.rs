@@ -5,12 +5,12 @@
 //! harmless. This excludes StatefulSet pods and pods with single-node (`ReadWriteOnce` or `ReadWriteOncePod`) volumes.
 
 use crate::error::{Error, Result};
-use crate::private_file;
 use crate::volumes::is_used;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kybern_api::object::Object;
 use kybern_client::codec;
 use kybern_json::RawValue;
+use kybern_node_support::private_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};

@@ -2,10 +2,10 @@
 
 use crate::defaults;
 use crate::error::{Error, Result};
-use crate::images::pull_records::VerificationPolicy;
 use crate::node::pressure::Thresholds;
 use crate::resource_managers::settings::ResourceManagerSettings;
 use kybern_api::meta::quantity::Quantity;
+use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

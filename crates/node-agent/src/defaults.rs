@@ -1,5 +1,7 @@
 //! The defaults of the agent's flags that this crate needs too. The command line uses the same constants.
 
+pub use kybern_node_images::pull_records::IMAGE_VERIFICATION_POLICY;
+
 /// The default of `--cgroup-root`.
 pub const CGROUP_ROOT: &str = "kybern";
 /// The default of `--private-registry`.
@@ -14,8 +16,6 @@ pub const MEMORY_MANAGER_POLICY: &str = "None";
 pub const TOPOLOGY_MANAGER_POLICY: &str = "none";
 /// The default of `--topology-manager-scope`.
 pub const TOPOLOGY_MANAGER_SCOPE: &str = "container";
-/// The default of `--image-pull-credentials-verification-policy`.
-pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
 /// The default of `--image-gc-high-threshold`.
 pub const IMAGE_GC_HIGH: u8 = 85;
 /// The default of `--image-gc-low-threshold`.

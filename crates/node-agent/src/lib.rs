@@ -1,9 +1,9 @@
 //! The node agent: runs a node's pods as the kubelet does, and connects to the servers through the node protocol. The
-//! node's network is in [`kybern_node_network`].
+//! node's network is in [`kybern_node_network`], and its images are in [`kybern_node_images`].
 //!
 //! The agent does not access the store or other nodes' pods, and does not depend on the program that starts it. Entry
-//! points: [`agent::Agent`] (joins the cluster and runs the node), [`images::import`] (imports image archives),
-//! [`teardown`] (removes a node from its machine).
+//! points: [`agent::Agent`] (joins the cluster and runs the node), [`teardown`] (removes a node from its
+//! machine).
 //!
 //! Invariants: `pods::plan` and `pods::status` are pure and make all decisions about a pod. A sandbox or container that
 //! is labelled with a pod's UID belongs to that pod, even after a restart. Containers keep running when the agent or
@@ -16,16 +16,14 @@ pub mod checkpoint;
 pub mod config;
 pub mod defaults;
 pub mod devices;
-pub mod error;
 pub mod events;
-pub mod images;
 mod ingress;
 mod kubelet_api;
 mod mounts;
 pub mod node;
+pub mod peer_mirror;
 pub mod plugins;
 pub mod pods;
-mod private_file;
 pub mod references;
 pub mod resource_managers;
 pub mod runtime;
@@ -33,3 +31,5 @@ pub mod stream;
 pub mod tail;
 pub mod teardown;
 pub mod volumes;
+
+pub use kybern_node_runtime::error;

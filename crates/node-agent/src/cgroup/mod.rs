@@ -3,6 +3,7 @@
 //! consists of slices: `kybern.slice/kybern-n1.slice/kybern-n1-kubepods.slice`.
 
 use crate::error::{Error, Result};
+pub use kybern_node_runtime::CgroupDriver;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -25,16 +26,6 @@ const MAX_SHARES: i64 = 262_144;
 /// The message that is reported when the kernel cannot limit memory.
 pub const NO_MEMORY_CONTROLLER: &str = "the kernel's cgroups have no memory controller: pods with memory limits cannot \
      start; add cgroup_memory=1 cgroup_enable=memory to the kernel's command line and reboot";
-
-/// The cgroup driver of the container runtime.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum CgroupDriver {
-    /// The runtime creates cgroups itself.
-    #[default]
-    Cgroupfs,
-    /// systemd creates cgroups for the runtime. A pod's cgroup is a slice.
-    Systemd,
-}
 
 /// The way in which the kernel limits swap in a cgroup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::manager::DeviceManager;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, call};
-use crate::runtime::cri::channel;
+use kybern_node_runtime::cri::channel;
 use kybern_supervise::restart_on_panic;
 use kybern_wire::device_plugin as pb;
 use pb::device_plugin_client::DevicePluginClient;

@@ -1,7 +1,7 @@
 //! A file for state that must survive a restart of the agent.
 
 use crate::error::{Error, Result};
-use crate::private_file;
+use kybern_node_support::private_file;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -3,7 +3,6 @@
 use super::access::AccessChecker;
 use super::{KubeletApi, RETRY_INTERVAL};
 use crate::node::certificate::{Credential, request_serving_certificate};
-use crate::node::operation_metrics::SERVING_CERTIFICATE;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kybern_api::certificates;
 use kybern_api::environment::Lister;
@@ -13,6 +12,7 @@ use kybern_authn::tls::Identity;
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_node_runtime::operation_metrics::SERVING_CERTIFICATE;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

@@ -3,7 +3,7 @@
 use super::pressure::{Signal, Thresholds};
 use crate::pods::hugepages;
 use kybern_api::meta::quantity::Quantity;
-use nix::sys::statvfs::statvfs;
+pub use kybern_node_support::fs_stats::FsStats;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -63,40 +63,6 @@ impl Capacity {
             disk: FsStats::read(data_dir).unwrap_or_default().size,
             huge_pages: hugepages::read_huge_pages(Path::new(HUGE_PAGES_DIR)),
         }
-    }
-}
-
-/// Statistics of a file system.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct FsStats {
-    /// The size in bytes.
-    pub size: i64,
-    /// The bytes available to unprivileged processes.
-    pub free: i64,
-    /// The bytes in use. Blocks that are reserved for root count as neither used nor free.
-    pub used: i64,
-    /// The number of inodes. 0 if the file system allocates them dynamically.
-    pub inodes: i64,
-    /// The number of free inodes.
-    pub free_inodes: i64,
-}
-
-impl FsStats {
-    /// Reads the statistics of the file system that contains a path.
-    ///
-    /// # Errors
-    /// When the path cannot be accessed.
-    pub fn read(path: &Path) -> std::io::Result<Self> {
-        let stats = statvfs(path)?;
-        let to_i64 = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
-        let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(stats.fragment_size()));
-        Ok(Self {
-            size: bytes(stats.blocks()),
-            free: bytes(stats.blocks_available()),
-            used: bytes(stats.blocks().saturating_sub(stats.blocks_free())),
-            inodes: to_i64(stats.files().into()),
-            free_inodes: to_i64(stats.files_available().into()),
-        })
     }
 }
 

@@ -1,6 +1,5 @@
 //! The node's client certificate: requested with a bootstrap token, stored on disk, and renewed before it expires.
 
-use super::operation_metrics::CLIENT_CERTIFICATE;
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -13,6 +12,7 @@ use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::json;
+use kybern_node_runtime::operation_metrics::CLIENT_CERTIFICATE;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -9,9 +9,6 @@ use super::stats::{MemInfo, StatsProvider};
 use crate::cgroup::{self, Cgroups, Limits, QosClass};
 use crate::config::Paths;
 use crate::error::Result;
-use crate::images::archive_dir;
-use crate::images::gc::{self, ImageUsageTimes};
-use crate::images::pull_records::PullRecords;
 use crate::pods::admitted_pods::PodRequests;
 use crate::pods::evict::{self, DiskUsage};
 use crate::pods::status::Termination;
@@ -22,6 +19,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kybern_api::environment::Clock;
 use kybern_client::informer::Informer;
 use kybern_json::Value;
+use kybern_node_images::archive_dir;
+use kybern_node_images::gc::{self, ImageUsageTimes};
+use kybern_node_images::pull_records::PullRecords;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -381,15 +381,15 @@ fn directory_size(dir: &Path) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::images::pull_records::VerificationPolicy;
     use crate::mounts::unmount_below;
-    use crate::runtime::fake::FakeRuntime;
     use crate::volumes::sub_path;
     use kybern_api::environment::FixedClock;
     use kybern_api::static_pods::MIRROR_ANNOTATION;
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
     use kybern_json::json;
+    use kybern_node_images::pull_records::VerificationPolicy;
+    use kybern_node_runtime::fake::FakeRuntime;
     use nix::mount::{MsFlags, mount};
 
     #[test]

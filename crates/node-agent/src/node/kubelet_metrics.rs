@@ -80,7 +80,7 @@ fn add_process_metrics(out: &mut Exposition, proc: &Path) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     #[tokio::test]
     async fn pods_containers_and_the_process_are_measured() {

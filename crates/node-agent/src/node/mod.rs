@@ -12,7 +12,6 @@ pub mod housekeeping;
 mod kubelet_metrics;
 pub mod lease;
 mod logind;
-pub(crate) mod operation_metrics;
 pub mod preflight;
 pub mod pressure;
 pub mod probe_metrics;

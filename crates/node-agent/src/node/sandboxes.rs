@@ -108,7 +108,7 @@ fn find_cgroup<'a>(cgroups: &'a str, id: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     #[test]
     fn sandbox_cgroup_is_found_with_cgroup_v1_and_v2() {

@@ -398,10 +398,10 @@ fn node_info(runtime_version: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
     use jiff::Timestamp;
     use kybern_api::environment::FixedClock;
     use kybern_client::memory::MemoryApi;
+    use kybern_node_runtime::fake::FakeRuntime;
     use std::path::Path;
 
     fn updater(api: &MemoryApi, runtime: Arc<FakeRuntime>) -> NodeStatusUpdater {

@@ -3,8 +3,8 @@
 
 use super::certificate::{Credential, tls_config};
 use crate::error::{Error, Result};
-use crate::private_file;
 use arc_swap::ArcSwap;
+use kybern_node_support::private_file;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;

@@ -5,7 +5,7 @@ use super::{Plugin, PluginHandler, call};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::pods::Command;
-use crate::runtime::cri::channel;
+use kybern_node_runtime::cri::channel;
 use kybern_wire::plugin_registration as pb;
 use pb::registration_client::RegistrationClient;
 use std::path::{Path, PathBuf};

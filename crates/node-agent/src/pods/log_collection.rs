@@ -107,7 +107,7 @@ fn link_and_target(dir: &Path, container: &pb::Container) -> Option<(PathBuf, Pa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     #[test]
     fn mounts_of_the_log_directories_include_the_container_logs() {

@@ -126,7 +126,7 @@ fn compress(path: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     async fn set_up() -> (FakeRuntime, Paths, PathBuf, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();

@@ -187,11 +187,11 @@ pub(crate) fn netns_path(info: &kybern_json::Value) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
     use kybern_client::write::{ObjectPath, Writer};
     use kybern_json::json;
+    use kybern_node_runtime::fake::FakeRuntime;
     use kybern_wire::cri as pb;
     use std::path::Path;
     use tokio_util::sync::CancellationToken;

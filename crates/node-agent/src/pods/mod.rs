@@ -54,13 +54,13 @@ mod worker_state;
 
 use crate::error::Result;
 use crate::events::InvolvedObject;
-use crate::node::operation_metrics::{RELIST_DURATIONS, RELIST_INTERVALS};
-use crate::runtime::events::ContainerEvent;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, Item};
 use kybern_client::write::{DeleteOptions, ObjectPath};
+use kybern_node_runtime::events::ContainerEvent;
+use kybern_node_runtime::operation_metrics::{RELIST_DURATIONS, RELIST_INTERVALS};
 use kybern_wire::cri as pb;
 use network_cleanup::NetworkCleanup;
 use orphans::OrphanCleanup;

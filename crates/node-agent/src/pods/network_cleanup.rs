@@ -179,7 +179,7 @@ fn remove(paths: &Paths, resource: &SandboxResource) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::pods::SandboxCreations;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
     use tempfile::TempDir;
 
     const POD_CIDR: &str = "10.42.9.0/24";

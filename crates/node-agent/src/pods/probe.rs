@@ -243,8 +243,8 @@ impl ProbeWorker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
     use kybern_json::json;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     fn probe_worker(
         fake: &Arc<FakeRuntime>,

@@ -11,13 +11,13 @@ use super::worker::{PodWorker, WaitingContainer};
 use super::{PodContext, config, env, fields, log_rotation, resources, user_namespaces};
 use crate::error::{Error, Result};
 use crate::events::{EventRecorder, InvolvedObject};
-use crate::images::credentials::Keyring;
-use crate::images::pull::{ImageReadiness, PullPolicy, PullRequest, PulledImage};
 use crate::references::{ObjectLookup, wait_for_sync};
 use crate::volumes::{self, MountedVolumes};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{self as core, Pod};
 use kybern_api::meta::quantity::Quantity;
+use kybern_node_images::credentials::Keyring;
+use kybern_node_images::pull::{ImageReadiness, PullPolicy, PullRequest, PulledImage};
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -398,7 +398,7 @@ async fn ensure_image(
     let (waiting_reason, retry_at) = match context.puller.ensure(request).await {
         ImageReadiness::Ready { image: Some(image), pulled } => return Ok((image, pulled)),
         ImageReadiness::Ready { image: None, pulled } => {
-            let full_reference = crate::images::reference::normalize(reference).unwrap_or_default();
+            let full_reference = kybern_node_images::reference::normalize(reference).unwrap_or_default();
             return Ok((context.runtime.image(&full_reference).await?.unwrap_or_default(), pulled));
         }
         ImageReadiness::Pulling { started: has_just_started } => {

@@ -6,9 +6,9 @@
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
-use crate::private_file;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_json::{Value, json};
+use kybern_node_support::private_file;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

@@ -69,7 +69,7 @@ mod tests {
     use super::super::tests::{managers, pod};
     use super::super::topology::TopologyPolicy;
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     #[tokio::test]
     async fn running_containers_are_moved_off_exclusive_cpus() {

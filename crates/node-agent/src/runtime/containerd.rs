@@ -4,15 +4,15 @@
 //! Containers survive the death of containerd and of the agent: each sandbox has its own shim process, and the next
 //! containerd with the same state directory finds them.
 
-use super::cri::{self, CriClient};
-use super::events::{self, ContainerEvent, RuntimeEvent};
 use super::{Runtime, pause};
 use crate::config::Paths;
 use crate::error::{Error, Result};
-use crate::images::import::Importer;
-use crate::images::registries::Registries;
-use crate::private_file;
 use crate::tail::tail;
+use kybern_node_images::import::Importer;
+use kybern_node_images::registries::Registries;
+use kybern_node_runtime::cri::{self, CriClient};
+use kybern_node_runtime::events::{self, ContainerEvent, RuntimeEvent};
+use kybern_node_support::private_file;
 use kybern_wire::containerd::services::version::v1::version_client::VersionClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

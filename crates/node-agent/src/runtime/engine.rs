@@ -2,12 +2,12 @@
 
 use super::Runtime;
 use super::containerd::{Containerd, RuntimeEvents};
-use super::cri::{CriClient, channel};
 use crate::config::Config;
 use crate::error::Result;
-use crate::images::content_store::ContentStore;
-use crate::images::import::Importer;
-use crate::images::registries::Registries;
+use kybern_node_images::content_store::ContentStore;
+use kybern_node_images::import::Importer;
+use kybern_node_images::registries::Registries;
+use kybern_node_runtime::cri::{CriClient, channel};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
     use crate::cgroup::CgroupDriver;
     use crate::pods::lookup::netns_path;
-    use crate::runtime::stub::{StubResponse, serve};
     use kybern_json::json;
+    use kybern_node_runtime::stub::{StubResponse, serve};
     use kybern_wire::cri as pb;
     use prost::Message;
     use std::path::{Path, PathBuf};

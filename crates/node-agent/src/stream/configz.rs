@@ -3,16 +3,16 @@
 
 use crate::cgroup::{CPU_PERIOD, CgroupDriver};
 use crate::config::{Config, Taint};
-use crate::images::gc;
-use crate::images::pull_records::{AllowedImages, VerificationPolicy};
 use crate::node::{lease, pressure, shutdown, status};
 use crate::pods::{log_rotation, plan};
 use crate::resource_managers::settings::ResourceManagerSettings;
 use crate::resource_managers::topology::TopologyPolicy;
-use crate::runtime::cri;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::time::format_go_duration;
 use kybern_json::{Map, Value, json};
+use kybern_node_images::gc;
+use kybern_node_images::pull_records::{AllowedImages, VerificationPolicy};
+use kybern_node_runtime::cri;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

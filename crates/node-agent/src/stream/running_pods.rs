@@ -49,7 +49,7 @@ fn container(container: &pb::Container) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use kybern_node_runtime::fake::FakeRuntime;
 
     /// Starts a pod with the container `c`. Returns the IDs of the sandbox and the container.
     async fn start_pod(runtime: &FakeRuntime, name: &str) -> (String, String) {

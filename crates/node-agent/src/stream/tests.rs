@@ -1,6 +1,5 @@
 use super::*;
 use crate::pods::lookup::ContainerRef;
-use crate::runtime::fake::FakeRuntime;
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kybern_api::environment::FixedClock;
@@ -9,6 +8,7 @@ use kybern_client::memory::MemoryApi;
 use kybern_client::write::Writer;
 use kybern_node_network::cni::{Backend, PluginDirs};
 use kybern_node_network::netcheck::NetCheckConfig;
+use kybern_node_runtime::fake::FakeRuntime;
 use kybern_stream::mux::{ChannelError, FrameBody, Link};
 use kybern_stream::negotiate;
 use kybern_stream::session::{Channel as Stream, Session, StreamEvent, StreamOptions};

@@ -4,10 +4,10 @@
 pub mod api;
 
 use kybern_node_agent::config::Paths;
-use kybern_node_agent::images::archive::{self, build_layer};
-use kybern_node_agent::images::import::Importer;
 use kybern_node_agent::runtime::containerd::{Containerd, find_program};
 use kybern_node_agent::teardown;
+use kybern_node_images::archive::{self, build_layer};
+use kybern_node_images::import::Importer;
 use kybern_node_network::net::link::Links;
 use kybern_prerequisites::require;
 use std::path::Path;

@@ -3,12 +3,12 @@
 use super::claims::PreparedDevice;
 use crate::error::{Error, Result};
 use crate::plugins::call;
-use crate::runtime::cri::channel;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http_body_util::Empty;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kybern_node_runtime::cri::channel;
 use kybern_node_support::unix_socket;
 use kybern_wire::dra as pb;
 use prost::Message;

@@ -13,7 +13,6 @@ use super::cgroup_stats::read_cgroup;
 use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
-use super::operation_metrics::add_operation_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::config::Paths;
@@ -26,6 +25,7 @@ use kybern_api::environment::Clock;
 use kybern_api::error::Status;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
+use kybern_node_runtime::operation_metrics::add_operation_metrics;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -183,6 +183,7 @@ impl StatsProvider {
     pub async fn kubelet_metrics(&self) -> String {
         let mut out = kubelet_metrics::metrics(&self.node, &*self.runtime).await;
         add_operation_metrics(&mut out, self.clock.now());
+        super::termination_metrics::add_termination_metrics(&mut out);
         out.into_text()
     }
 
@@ -449,7 +450,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_summary_lists_pods_with_their_containers() {
-        use crate::runtime::fake::FakeRuntime;
+        use kybern_node_runtime::fake::FakeRuntime;
         let fake = Arc::new(FakeRuntime::default());
         let labels = [(POD_NAMESPACE, "ns"), (POD_NAME, "p"), (POD_UID, "u"), (CONTAINER_NAME, "c")];
         let config = pb::ContainerConfig {

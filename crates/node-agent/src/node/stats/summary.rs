@@ -252,9 +252,9 @@ fn network_stats(net_dev: &str, now: Timestamp) -> Value {
 mod tests {
     use super::*;
     use crate::config::Paths;
-    use crate::runtime::fake::{FakeRuntime, Fault};
     use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
     use kybern_api::environment::FixedClock;
+    use kybern_node_runtime::fake::{FakeRuntime, Fault};
     use kybern_wire::cri as pb;
     use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 use super::record::VolumeRecord;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, call};
-use crate::runtime::cri::channel;
+use kybern_node_runtime::cri::channel;
 use kybern_wire::csi as pb;
 use pb::identity_client::IdentityClient;
 use pb::node_client::NodeClient;

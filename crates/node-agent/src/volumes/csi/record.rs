@@ -7,9 +7,9 @@
 use crate::config::{KUBELET_DIR, Paths};
 use crate::error::{Error, Result};
 use crate::mounts::{unmount_below, unmount_unused};
-use crate::private_file;
 use crate::volumes::files::remove_file_or_empty_dir;
 use kybern_json::{Value, json};
+use kybern_node_support::private_file;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// When the new content cannot be written. The old content then remains.
-pub(crate) fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+pub fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     replace_with(file, content.as_ref(), File::sync_all)
 }
 
@@ -19,7 +19,7 @@ pub(crate) fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> 
 ///
 /// # Errors
 /// When the new content cannot be written. The old content then remains.
-pub(crate) fn replace_until_reboot(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+pub fn replace_until_reboot(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     replace_with(file, content.as_ref(), |_| Ok(()))
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn replace_until_reboot(file: &Path, content: impl AsRef<[u8]>) -> io
 ///
 /// # Errors
 /// When the file cannot be removed.
-pub(crate) fn remove(file: &Path) -> io::Result<()> {
+pub fn remove(file: &Path) -> io::Result<()> {
     match std::fs::remove_file(file) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -35,7 +35,7 @@ pub(crate) fn remove(file: &Path) -> io::Result<()> {
 }
 
 /// Returns true if a file's content is empty or all zeros, which is how a power failure can leave an unsynced file.
-pub(crate) fn is_content_lost(content: &[u8]) -> bool {
+pub fn is_content_lost(content: &[u8]) -> bool {
     content.iter().all(|byte| *byte == 0)
 }
 

@@ -8,11 +8,12 @@ mod endpoint;
 pub mod gc;
 mod hosts_toml;
 pub mod import;
-mod loopback_server;
-pub mod peer_mirror;
+pub mod loopback_server;
+pub mod pause;
 pub mod pull;
-pub mod pull_monitor;
 pub mod pull_records;
 pub mod reference;
 pub mod registries;
 pub mod rewrite;
+#[cfg(test)]
+mod stalled_pull_tests;

@@ -134,13 +134,13 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     /// Returns a function that wraps an I/O error from performing `action` on `path`.
-    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+    pub fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.display().to_string();
         move |source| Self::File { action, path, source }
     }
     /// Returns a function that wraps an error from the container runtime. If the gRPC status has an error source, the
     /// client created the status locally, which means that the runtime did not respond.
-    pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
+    pub fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |status| {
             let is_unavailable =
                 std::error::Error::source(&status).is_some() || status.message().ends_with(NOT_INITIALIZED);
@@ -149,13 +149,13 @@ impl Error {
         }
     }
     /// Returns the error for a call to the container runtime that got no response within `limit`.
-    pub(crate) fn runtime_timeout(call: &'static str, limit: Duration) -> Self {
+    pub fn runtime_timeout(call: &'static str, limit: Duration) -> Self {
         let message = format!("{call} did not respond within {:.0} s", limit.as_secs_f64());
         // DeadlineExceeded is reserved for timeouts that the runtime itself reports.
         Self::Runtime { call, code: tonic::Code::Unavailable, message }
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
-    pub(crate) fn plugin(status: &tonic::Status) -> Self {
+    pub fn plugin(status: &tonic::Status) -> Self {
         // If the status has an error source, the gRPC client created the status locally. The innermost source is the
         // cause.
         let mut source = std::error::Error::source(status);

@@ -1,7 +1,7 @@
 //! A fake runtime for tests, with its state in memory and failures on demand.
 
 use super::{POD_UID, Runtime};
-use crate::cgroup::CgroupDriver;
+use crate::CgroupDriver;
 use crate::error::{Error, Result};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;

@@ -1,10 +1,10 @@
 //! A client for CRI v1 over a Unix socket.
 
 use super::{POD_UID, Runtime};
-use crate::cgroup::CgroupDriver;
+use crate::CgroupDriver;
 use crate::error::{Error, Result};
-use crate::images::pull_monitor::{PullMonitor, with_lease};
-use crate::node::operation_metrics::RUNTIME_OPERATIONS;
+use crate::pull_monitor::{PullMonitor, with_lease};
+use crate::operation_metrics::RUNTIME_OPERATIONS;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;
@@ -27,7 +27,7 @@ use tower_service::Service;
 /// annotations.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The time limit for a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time limit for creating a sandbox, including its network setup. It is the same as the kubelet's.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -95,7 +95,7 @@ async fn with_timeout<T>(
 }
 
 /// Returns the `operation_type` label for a call in the kubelet's metrics.
-pub(super) fn operation_type(call: &'static str) -> &'static str {
+pub fn operation_type(call: &'static str) -> &'static str {
     match call {
         "Version" => "version",
         "Status" => "status",

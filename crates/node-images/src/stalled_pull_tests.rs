@@ -1,15 +1,17 @@
-use super::*;
-use crate::images::credentials::Keyring;
-use crate::images::pull::{ImagePuller, ImageReadiness, PullPolicy, PullRequest};
-use crate::images::pull_records::{PullRecords, VerificationPolicy};
-use crate::images::registries::Registries;
-use crate::node::operation_metrics::RUNTIME_OPERATIONS;
-use crate::runtime::cri::CriClient;
-use crate::runtime::stub::{StubResponse, serve};
+//! Tests that a pull ends when its registry stops answering.
+
+use crate::credentials::Keyring;
+use crate::pull::{ImagePuller, ImageReadiness, PullPolicy, PullRequest};
+use crate::pull_records::{PullRecords, VerificationPolicy};
+use crate::registries::Registries;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kybern_api::environment::{Clock, FixedClock};
+use kybern_node_runtime::cri::CriClient;
+use kybern_node_runtime::operation_metrics::RUNTIME_OPERATIONS;
+use kybern_node_runtime::pull_monitor::*;
+use kybern_node_runtime::stub::{StubResponse, serve};
 use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};

@@ -3,7 +3,7 @@
 //! It sleeps forever. It ignores SIGCHLD, so that the kernel reaps orphaned processes when the pod shares its process
 //! namespace. The program is only about 150 bytes, so it is generated here instead of shipped as a file.
 
-use crate::images::archive::{Blob, ImageArchive};
+use crate::archive::{Blob, ImageArchive};
 
 /// The image's name, used in containerd's configuration and when importing the image.
 pub const IMAGE: &str = "kybern.local/pause:1";
@@ -76,7 +76,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
 /// Returns the pause image as an archive that can be imported.
 pub fn image() -> ImageArchive {
     let mut archive = ImageArchive::default();
-    let layer = archive.add_layer(Blob::from_bytes(crate::images::archive::build_layer(&[(
+    let layer = archive.add_layer(Blob::from_bytes(crate::archive::build_layer(&[(
         "pause",
         0o755,
         &build_elf(std::env::consts::ARCH),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The durations of calls to the container runtime. All histograms use the kubelet's buckets, in seconds.
-pub(crate) static RUNTIME_OPERATIONS: DurationMetric = DurationMetric::new(&[
+pub static RUNTIME_OPERATIONS: DurationMetric = DurationMetric::new(&[
     0.005,
     0.0125,
     0.03125,
@@ -25,25 +25,25 @@ pub(crate) static RUNTIME_OPERATIONS: DurationMetric = DurationMetric::new(&[
     745.0580596923828,
 ]);
 /// The durations of relists, which list all sandboxes and containers.
-pub(crate) static RELIST_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
+pub static RELIST_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The time from the start of one relist to the start of the next.
-pub(crate) static RELIST_INTERVALS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
+pub static RELIST_INTERVALS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The durations of pod syncs.
-pub(crate) static POD_SYNC_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
+pub static POD_SYNC_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The time from a pod's arrival on the node until it runs.
-pub(crate) static POD_START_DURATIONS: DurationMetric = DurationMetric::new(&[
+pub static POD_START_DURATIONS: DurationMetric = DurationMetric::new(&[
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
     600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ]);
 /// The expiry and renewal errors of the node's client certificate.
-pub(crate) static CLIENT_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
+pub static CLIENT_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
 /// The expiry and renewal errors of the serving certificate for the kubelet's API.
-pub(crate) static SERVING_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
+pub static SERVING_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
 
 const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// A histogram metric that records how long operations take.
-pub(crate) struct DurationMetric {
+pub struct DurationMetric {
     buckets: &'static [f64],
     /// The histograms by operation type. The operation types are hard-coded, so their number is bounded.
     operations: Mutex<BTreeMap<&'static str, Histogram>>,
@@ -63,7 +63,7 @@ impl DurationMetric {
     }
 
     /// Records an operation. `operation` may be empty if the metric has only one operation type.
-    pub(crate) fn observe(&self, operation: &'static str, duration: Duration, is_ok: bool) {
+    pub fn observe(&self, operation: &'static str, duration: Duration, is_ok: bool) {
         let seconds = duration.as_secs_f64();
         let bucket = self.buckets.partition_point(|limit| *limit < seconds);
         let new_histogram = || Histogram { counts: vec![0; self.buckets.len() + 1], seconds: 0.0, errors: 0 };
@@ -75,8 +75,7 @@ impl DurationMetric {
     }
 
     /// Returns the number of failed operations of this type.
-    #[cfg(test)]
-    pub(crate) fn errors(&self, operation: &str) -> u64 {
+    pub fn errors(&self, operation: &str) -> u64 {
         self.operations.lock().get(operation).map_or(0, |histogram| histogram.errors)
     }
 
@@ -103,7 +102,7 @@ impl DurationMetric {
 }
 
 /// The state of a certificate that the agent renews.
-pub(crate) struct CertificateMetrics {
+pub struct CertificateMetrics {
     /// The expiry time in seconds since the epoch. 0 if there is no certificate.
     expiry: AtomicI64,
     errors: AtomicU64,
@@ -115,12 +114,12 @@ impl CertificateMetrics {
     }
 
     /// Sets the expiry of the certificate in use.
-    pub(crate) fn set_expiry(&self, at: Timestamp) {
+    pub fn set_expiry(&self, at: Timestamp) {
         self.expiry.store(at.as_second(), Ordering::Relaxed);
     }
 
     /// Counts a failed renewal.
-    pub(crate) fn count_error(&self) {
+    pub fn count_error(&self) {
         self.errors.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -142,8 +141,8 @@ impl CertificateMetrics {
     }
 }
 
-/// Adds all metrics that this module collects, and the number of terminated containers.
-pub(super) fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
+/// Adds all metrics that this module collects.
+pub fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
     let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
     let help = "Number of container runtime operations by type.";
@@ -171,7 +170,6 @@ pub(super) fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
     ] {
         durations.add_histogram(out, name, help);
     }
-    super::termination_metrics::add_termination_metrics(out);
     let lifetime = "kubelet_certificate_manager_client_ttl_seconds";
     let errors = "kubelet_certificate_manager_client_expiration_renew_errors";
     CLIENT_CERTIFICATE.add(out, now, (lifetime, errors));

@@ -1,16 +1,16 @@
 //! Image garbage collection: selects unused images for removal, least recently used first, until enough space is free.
 
 use super::reference;
-use crate::node::capacity::FsStats;
-use crate::runtime::Runtime;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use kybern_node_runtime::Runtime;
+use kybern_node_support::fs_stats::FsStats;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An image is kept for at least this long after it is first seen, so that it is not removed between its pull and its
 /// first use.
-pub(crate) const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
+pub const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
 
 /// When an image was first seen and when it was last in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ fn is_in_use(in_use: &BTreeSet<String>, image: &pb::Image) -> bool {
 
 /// Returns true for images that must never be removed, such as the pause image.
 fn is_pinned(image: &pb::Image) -> bool {
-    image.pinned || image.repo_tags.iter().any(|t| t == crate::runtime::pause::IMAGE)
+    image.pinned || image.repo_tags.iter().any(|t| t == crate::pause::IMAGE)
 }
 
 /// Returns true if the image was imported from a file. Such an image might not be available from any registry, so
@@ -104,7 +104,7 @@ pub fn select_images<'a>(
 ///
 /// # Errors
 /// When the runtime does not respond.
-pub async fn unused_images(runtime: &dyn Runtime) -> crate::error::Result<Vec<pb::Image>> {
+pub async fn unused_images(runtime: &dyn Runtime) -> kybern_node_runtime::error::Result<Vec<pb::Image>> {
     let in_use = images_in_use(runtime).await?;
     let images = runtime.images().await?;
     Ok(images.into_iter().filter(|i| !is_pinned(i) && !is_in_use(&in_use, i)).collect())
@@ -114,7 +114,7 @@ pub async fn unused_images(runtime: &dyn Runtime) -> crate::error::Result<Vec<pb
 ///
 /// # Errors
 /// When the runtime does not respond.
-pub async fn images_in_use(runtime: &dyn Runtime) -> crate::error::Result<BTreeSet<String>> {
+pub async fn images_in_use(runtime: &dyn Runtime) -> kybern_node_runtime::error::Result<BTreeSet<String>> {
     let containers = runtime.containers(None).await?;
     Ok(containers.into_iter().flat_map(|c| [c.image_ref, c.image.map(|i| i.image).unwrap_or_default()]).collect())
 }
@@ -187,7 +187,7 @@ mod tests {
         let record = tempfile::NamedTempFile::new().unwrap();
         let content = kybern_json::json!({"a.tar": {"stamp": [1, 2, 3], "images": ["r.x/archive:1"]}});
         std::fs::write(record.path(), content.to_string()).unwrap();
-        let in_use: BTreeSet<String> = crate::images::archive_dir::imported_images(record.path()).collect();
+        let in_use: BTreeSet<String> = crate::archive_dir::imported_images(record.path()).collect();
         let images = [image("archive", 10), image("other", 10)];
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn pinned_images_are_kept() {
         let mut pause = image("pause", 1);
-        pause.repo_tags = vec![crate::runtime::pause::IMAGE.into()];
+        pause.repo_tags = vec![crate::pause::IMAGE.into()];
         let images = [pause, pb::Image { pinned: true, ..image("pinned", 1) }];
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));

@@ -18,7 +18,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 /// The response to a call.
-pub(crate) enum StubResponse {
+pub enum StubResponse {
     /// An encoded message. An empty vector encodes a message with default values in all fields.
     Message(Vec<u8>),
     /// An error.
@@ -29,7 +29,7 @@ pub(crate) enum StubResponse {
 
 /// Serves gRPC on a Unix socket in a new directory, and returns a channel to it. `handler` is called with the path of
 /// each call, for example `/runtime.v1.ImageService/PullImage`.
-pub(crate) fn serve(handler: impl Fn(&str) -> StubResponse + Send + Sync + 'static) -> (Channel, TempDir) {
+pub fn serve(handler: impl Fn(&str) -> StubResponse + Send + Sync + 'static) -> (Channel, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("stub.sock");
     let listener = UnixListener::bind(&socket).unwrap();

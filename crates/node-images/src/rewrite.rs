@@ -7,8 +7,8 @@
 use super::endpoint::RegistryEndpoint;
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use super::registries::Registries;
-use crate::error::Result;
 use http::{HeaderValue, StatusCode, header};
+use kybern_node_runtime::error::Result;
 use regex::Regex;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

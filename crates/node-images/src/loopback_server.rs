@@ -1,6 +1,5 @@
 //! An HTTP server on a free loopback port, used only by this node's containerd.
 
-use crate::error::{Error, Result};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -9,6 +8,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kybern_node_runtime::error::{Error, Result};
 use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP response with a streaming body.
-pub(super) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
+pub type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// A server that is bound but not yet serving.
 #[derive(Debug)]
-pub(super) struct LoopbackServer {
+pub struct LoopbackServer {
     listener: TcpListener,
     port: u16,
 }
@@ -35,7 +35,7 @@ impl LoopbackServer {
     ///
     /// # Errors
     /// When no port is free.
-    pub(super) async fn bind() -> Result<Self> {
+    pub async fn bind() -> Result<Self> {
         let listen_error = |source| Error::File { action: "listen on", path: "127.0.0.1".into(), source };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(listen_error)?;
         let port = listener.local_addr().map_err(listen_error)?.port();
@@ -43,12 +43,12 @@ impl LoopbackServer {
     }
 
     /// Returns the server's URL.
-    pub(super) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
     /// Serves requests until cancelled.
-    pub(super) async fn serve<A, F>(self, handler: A, cancel: CancellationToken)
+    pub async fn serve<A, F>(self, handler: A, cancel: CancellationToken)
     where
         A: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
         F: Future<Output = Reply> + Send + 'static,
@@ -84,7 +84,7 @@ where
 }
 
 /// Returns a response without a body.
-pub(super) fn empty_reply(status: StatusCode) -> Reply {
+pub fn empty_reply(status: StatusCode) -> Reply {
     let mut reply = Response::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
     *reply.status_mut() = status;
     reply

@@ -1,5 +1,5 @@
 use super::*;
-use crate::runtime::stub::{StubResponse, serve};
+use crate::stub::{StubResponse, serve};
 use prost::Message;
 use tonic::Code;
 

@@ -2,8 +2,8 @@
 //! or the output of `docker save`.
 
 use super::reference;
-use crate::error::{Error, Result};
 use kybern_json::{Value, json};
+use kybern_node_runtime::error::{Error, Result};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};

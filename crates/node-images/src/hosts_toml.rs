@@ -1,7 +1,7 @@
 //! Writes the registry settings in containerd's format: one directory per registry, each containing a `hosts.toml`.
 
 use super::registries::{Registries, TlsConfig, WILDCARD};
-use crate::error::{Error, Result};
+use kybern_node_runtime::error::{Error, Result};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};

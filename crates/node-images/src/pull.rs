@@ -4,10 +4,10 @@ use super::credentials::Keyring;
 use super::pull_records::{ImageAccess, PullRecords};
 use super::reference;
 use super::registries::Registries;
-use crate::error::{Error, Result};
-use crate::runtime::Runtime;
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::Clock;
+use kybern_node_runtime::Runtime;
+use kybern_node_runtime::error::{Error, Result};
 use kybern_supervise::catch_panic;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
@@ -339,11 +339,11 @@ impl ImagePuller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::images::pull_records::VerificationPolicy;
-    use crate::runtime::fake::FakeRuntime;
+    use crate::pull_records::VerificationPolicy;
     use k8s_openapi::ByteString;
     use k8s_openapi::api::core::v1::Secret;
     use kybern_api::environment::FixedClock;
+    use kybern_node_runtime::fake::FakeRuntime;
     use std::collections::BTreeMap;
     use tempfile::TempDir;
 

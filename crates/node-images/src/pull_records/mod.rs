@@ -4,10 +4,9 @@
 
 use super::credentials::PullSecret;
 use super::reference;
-use crate::defaults;
-use crate::error::{Error, Result};
-use crate::private_file;
 use jiff::Timestamp;
+use kybern_node_runtime::error::{Error, Result};
+use kybern_node_support::private_file;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -16,6 +15,9 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+
+/// The default of `--image-pull-credentials-verification-policy`.
+pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
 
 /// `PullRecords::allows` adds a pod's Secret to a record only while the record has fewer Secrets than this. The limit
 /// reduces disk writes in clusters with many short-lived namespaces.
@@ -68,7 +70,7 @@ impl AllowedImages {
 
 impl Default for VerificationPolicy {
     fn default() -> Self {
-        Self::parse(defaults::IMAGE_VERIFICATION_POLICY, &[]).expect("the default policy is valid")
+        Self::parse(IMAGE_VERIFICATION_POLICY, &[]).expect("the default policy is valid")
     }
 }
 

@@ -4,7 +4,7 @@
 //! Each pull has its own containerd lease, to which containerd adds everything that the pull downloads and unpacks.
 //! This way, the progress of other pulls cannot hide a stalled pull.
 
-use super::content_store::namespaced_request;
+use crate::containerd_request::namespaced_request;
 use crate::error::{Error, Result};
 use jiff::SignedDuration;
 use kybern_api::environment::{Clock, SystemClock};

@@ -8,7 +8,6 @@
 //! Direct connections between nodes would be faster, but would need a port on every node and fail behind NAT.
 //! The node that has the content checks in containerd's labels that it comes from the requested repository.
 
-use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::error::Result;
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use kybern_client::informer::Informer;
+use kybern_node_images::loopback_server::{LoopbackServer, Reply, empty_reply};
 use kybern_wire::node::node_client::NodeClient;
 use kybern_wire::node::{BlobChunk, BlobRequest};
 use parking_lot::Mutex;

@@ -1,13 +1,11 @@
 //! containerd's content store.
 
-use crate::error::{Error, Result};
+use kybern_node_runtime::containerd_request::namespaced_request;
+use kybern_node_runtime::error::{Error, Result};
 use kybern_wire::containerd::services::content::v1 as pb;
-use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
-/// The containerd namespace that holds the images and containers of CRI clients.
-const NAMESPACE: &str = "k8s.io";
 /// Followed by a registry's host without the port, this is the label that lists the repositories of a pulled blob.
 const SOURCE_LABEL_PREFIX: &str = "containerd.io/distribution.source.";
 
@@ -69,13 +67,6 @@ fn has_source(blob: &pb::Info, repository: &str) -> bool {
     let Ok(registry) = registry.parse::<http::uri::Authority>() else { return false };
     let label = format!("{SOURCE_LABEL_PREFIX}{}", registry.host().trim_matches(['[', ']']));
     blob.labels.get(&label).is_some_and(|paths| paths.split(',').any(|source| source == path))
-}
-
-/// Creates a request in the containerd namespace that CRI uses.
-pub(super) fn namespaced_request<T>(body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
-    request
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use super::archive;
 use super::import::Importer;
-use crate::error::{Error, Result};
-use crate::runtime::Runtime;
-use crate::runtime::events::ContainerEvent;
+use kybern_node_runtime::Runtime;
+use kybern_node_runtime::error::{Error, Result};
+use kybern_node_runtime::events::ContainerEvent;
 use kybern_node_support::inotify::FileEvents;
 use nix::sys::inotify::AddWatchFlags;
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,10 @@
 //! Imports an archive's images into containerd, so that they can be used through CRI.
 
 use super::archive::{Blob, ContentNode, ImageArchive};
-use super::content_store::namespaced_request;
-use crate::error::{Error, Result};
-use crate::runtime::Runtime;
 use bytes::Bytes;
+use kybern_node_runtime::Runtime;
+use kybern_node_runtime::containerd_request::namespaced_request;
+use kybern_node_runtime::error::{Error, Result};
 use kybern_wire::containerd::services::content::v1 as content;
 use kybern_wire::containerd::services::images::v1 as images;
 use kybern_wire::containerd::services::leases::v1 as leases;
