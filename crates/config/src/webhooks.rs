@@ -11,7 +11,7 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Fails if its kubeconfig is invalid.
-pub(crate) fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy> {
+pub fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy> {
     let (url, client) = webhook_client(&settings.kubeconfig)?;
     let client = Arc::new(client.with_retry(settings.retry_backoff));
     Ok(ImagePolicy::new(settings, &url, client))

@@ -12,7 +12,7 @@ mod host;
 mod load_balancer;
 mod net;
 mod node_ports;
-pub(crate) mod ready;
+pub mod ready;
 
 use anyhow::{Context, Result, bail};
 use cluster::{Cluster, Role};

@@ -88,7 +88,7 @@ async fn wait_for_crash_loop(cluster: &Cluster) -> String {
 }
 
 /// Returns the last error in the log of a host's program.
-pub(crate) fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
+pub fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
     let log_tail = tail(&cluster.dir().join(host).join("kybern.log"), LOG_TAIL_BYTES);
     log_tail.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
 }

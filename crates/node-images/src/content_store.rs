@@ -4,7 +4,7 @@ use kybern_node_runtime::containerd_request::namespaced_request;
 use kybern_node_runtime::error::{Error, Result};
 use kybern_wire::containerd::services::content::v1 as pb;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Streaming};
+use tonic::{Code, Streaming};
 
 /// Followed by a registry's host without the port, this is the label that lists the repositories of a pulled blob.
 const SOURCE_LABEL_PREFIX: &str = "containerd.io/distribution.source.";

@@ -10,6 +10,8 @@ use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kybern_wire::containerd::services::leases::v1 as leases;
+use kybern_wire::cri as pb;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -67,4 +69,27 @@ async fn respond(stub_response: StubResponse) -> Response<BoxBody<Bytes, Infalli
     let mut response = Response::new(BodyExt::boxed(StreamBody::new(stream::iter(frames))));
     response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
     response
+}
+
+/// Returns a response with this message.
+pub fn message(message: &impl prost::Message) -> StubResponse {
+    StubResponse::Message(message.encode_to_vec())
+}
+
+/// Simulates a containerd that has no downloads and whose registry never responds.
+pub fn silent_registry(call: &str) -> StubResponse {
+    match call {
+        "/runtime.v1.ImageService/PullImage" => StubResponse::NoResponse,
+        "/runtime.v1.ImageService/ImageFsInfo" => {
+            let mountpoint = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs".into();
+            let fs_id = Some(pb::FilesystemIdentifier { mountpoint });
+            let image_filesystems = vec![pb::FilesystemUsage { fs_id, ..Default::default() }];
+            message(&pb::ImageFsInfoResponse { image_filesystems, ..Default::default() })
+        }
+        "/containerd.services.leases.v1.Leases/Create" => {
+            let lease = Some(leases::Lease { id: "l".into(), ..Default::default() });
+            message(&leases::CreateResponse { lease })
+        }
+        _ => StubResponse::Message(Vec::new()),
+    }
 }

@@ -273,7 +273,7 @@ struct ClockMismatch(String);
 /// # Errors
 /// Fails if the server cannot be reached, belongs to another cluster, or has a clock that differs too much from this
 /// machine's.
-pub(crate) async fn connect_pinned(address: &str, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
+pub async fn connect_pinned(address: &str, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.to_owned()).with_context(|| format!("--server {address}"))?;
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_hash)?));

@@ -32,7 +32,7 @@ fn all_tokens() -> Selection {
 ///
 /// # Errors
 /// Fails if the level is needed and cannot be read.
-pub(crate) async fn stored_form(api: &dyn Transport, hasher: &TokenHasher, secret: Value) -> Result<Value> {
+pub async fn stored_form(api: &dyn Transport, hasher: &TokenHasher, secret: Value) -> Result<Value> {
     let Some(hashed) = hasher.hashed_secret(&secret) else { return Ok(secret) };
     Ok(if level::load(api).await? >= level::HASHED_SERVER_TOKENS { hashed } else { secret })
 }

@@ -2,15 +2,15 @@
 
 pub mod agent;
 mod bootstrap;
-pub(crate) mod certificates;
+pub mod certificates;
 mod etcd;
-pub(crate) mod external;
+pub mod external;
 mod join;
-pub(crate) mod join_tokens;
+pub mod join_tokens;
 mod key_encryption;
 mod leader_tasks;
 mod live_settings;
-pub(crate) mod members;
+pub mod members;
 #[cfg(test)]
 mod own_routes_test;
 mod process_metrics;
@@ -18,7 +18,7 @@ mod reload;
 mod request_metrics;
 pub mod server;
 mod signer;
-pub(crate) mod snapshots;
+pub mod snapshots;
 mod store_member;
 mod supervise;
 #[cfg(test)]
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
-pub(crate) fn shutdown_token() -> Result<CancellationToken> {
+pub fn shutdown_token() -> Result<CancellationToken> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stop = CancellationToken::new();
@@ -52,7 +52,7 @@ pub(crate) fn shutdown_token() -> Result<CancellationToken> {
 }
 
 /// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.
-pub(crate) fn runtime() -> Result<AsyncRuntime> {
+pub fn runtime() -> Result<AsyncRuntime> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
     Ok(AsyncRuntime::multi_thread(threads)?)
 }

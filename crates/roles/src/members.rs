@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 
 /// The URL path of this API. Only administrators are allowed to use it.
-pub(crate) const PATH: &str = "/kybern/v1/servers";
+pub const PATH: &str = "/kybern/v1/servers";
 
 /// A request to list the servers, optionally after removing one. The response is always the resulting list of members.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ServersRequest {
+pub struct ServersRequest {
     /// ID of a server to remove permanently.
-    pub(crate) remove: Option<u64>,
+    pub remove: Option<u64>,
     /// True if the client accepts a list that may be outdated. Without a quorum, only such a list is available.
     #[serde(rename = "is_stale", default)]
-    pub(crate) allows_stale: bool,
+    pub allows_stale: bool,
 }
 
 /// The role of a member in Raft. It is sent as the word in [`Self::part`], which released versions expect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MemberRole {
+pub enum MemberRole {
     #[serde(rename = "leads")]
     Leader,
     #[default]
@@ -41,7 +41,7 @@ pub(crate) enum MemberRole {
 }
 
 impl MemberRole {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
             Self::Follower => "follower",
@@ -51,7 +51,7 @@ impl MemberRole {
     }
 
     /// Returns the word in the column `PART` of `kybern server list`, which scripts parse.
-    pub(crate) fn part(self) -> &'static str {
+    pub fn part(self) -> &'static str {
         match self {
             Self::Leader => "leads",
             Self::Follower => "votes",
@@ -63,29 +63,29 @@ impl MemberRole {
 
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ServerEntry {
-    pub(crate) id: u64,
-    pub(crate) name: String,
+pub struct ServerEntry {
+    pub id: u64,
+    pub name: String,
     /// Address at which the other servers reach it.
-    pub(crate) address: String,
+    pub address: String,
     #[serde(rename = "part")]
-    pub(crate) role: MemberRole,
+    pub role: MemberRole,
     /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown
     /// which is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
-    pub(crate) disk: String,
+    pub disk: String,
     /// For a witness, a description of its log's size. Empty for other members.
     #[serde(default)]
-    pub(crate) log: String,
+    pub log: String,
     /// Address of its API. Empty for a witness.
     #[serde(rename = "api", default)]
-    pub(crate) api_address: String,
+    pub api_address: String,
     /// Its version.
     #[serde(default)]
-    pub(crate) version: String,
+    pub version: String,
     /// The highest feature level that it supports.
     #[serde(default)]
-    pub(crate) level: u32,
+    pub level: u32,
 }
 
 /// The cluster-wide state from which each member's role, disk state and log description are derived.
@@ -129,15 +129,15 @@ impl ServerEntry {
 }
 
 /// Returns the server's name.
-pub(crate) fn member_name(member: &MemberInfo) -> String {
+pub fn member_name(member: &MemberInfo) -> String {
     member.member.meta.get("name").cloned().unwrap_or_default()
 }
 
 /// The disk state of a server whose data differs from another server's, while it is unknown which one is damaged.
-pub(crate) const DATA_DIFFERS: &str = "differs";
+pub const DATA_DIFFERS: &str = "differs";
 
 /// Appended to the description of a witness's log if the log lacks entries that a server needs.
-pub(crate) const INCOMPLETE_LOG: &str = "incomplete";
+pub const INCOMPLETE_LOG: &str = "incomplete";
 
 fn describe_log(log: WitnessLog) -> String {
     let size = format!("{} of {} MiB", log.bytes.div_ceil(1 << 20), log.limit >> 20);

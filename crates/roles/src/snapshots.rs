@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Path for requesting a snapshot. Only administrators are allowed to use it.
-pub(crate) const SNAPSHOT_API_PATH: &str = "/kybern/v1/snapshot";
+pub const SNAPSHOT_API_PATH: &str = "/kybern/v1/snapshot";
 
 /// Delay after startup before an overdue snapshot is saved.
 const START_DELAY: Duration = Duration::from_secs(600);

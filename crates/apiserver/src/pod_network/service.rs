@@ -11,7 +11,6 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 use kybern_api::tree;
 use kybern_json::Value;
-use rand::seq::SliceRandom;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
@@ -54,7 +53,8 @@ pub(super) fn find_endpoint(
     let slices: Vec<EndpointSlice> = slice_objects.iter().map(deserialize_object).collect::<Result<_, _>>()?;
     let slice_port_name = port_name(&deserialize_object::<Service>(service)?, name, port)?;
     let mut ready_endpoints = ready_endpoints_for_port(&slices, &slice_port_name);
-    ready_endpoints.shuffle(&mut rand::rng());
+    let first = rand::random_range(0..ready_endpoints.len().max(1));
+    ready_endpoints.rotate_left(first);
     let pod_names = (scope == EndpointScope::OwnPods).then(|| pod_names_by_address(&slice_objects));
     let is_in_scope = |(endpoint, _): &(&Endpoint, u16)| {
         let (Some(pod_names), Some(address)) = (&pod_names, endpoint.addresses.first()) else { return true };

@@ -3,7 +3,7 @@
 //! [`mod@format`] reads and writes the file, and [`secret`] derives its key. [`directory`] saves, lists and prunes
 //! snapshots in a directory, [`s3`] does the same in a bucket, and [`retention`] selects what is deleted. [`restore`]
 //! creates the data directory for a new cluster. [`objects`] reads single objects, which [`extract`] prints and
-//! [`diff`] compares. Servers create snapshots in `roles::snapshots`, and [`local`] creates them from a single server's
+//! [`diff`] compares. Servers create snapshots in `kybern_roles::snapshots`, and [`local`] creates them from a single server's
 //! data.
 
 mod compression;
@@ -18,4 +18,5 @@ pub mod restore;
 pub mod retention;
 pub mod s3;
 pub mod secret;
+#[doc(hidden)]
 pub mod testing;

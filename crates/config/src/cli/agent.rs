@@ -8,6 +8,7 @@ use std::path::PathBuf;
 /// Flags of `kybern agent`. Each is also a key in the configuration file.
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "some help texts are built from the defaults")]
 pub struct AgentArgs {
     /// Configuration file; flags take precedence
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE)]

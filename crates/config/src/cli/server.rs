@@ -58,6 +58,7 @@ pub struct RecoverArgs {
 /// Flags of `kybern server`. Each is also a key in the configuration file.
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "some help texts are built from the defaults")]
 pub struct ServerArgs {
     /// Configuration file; flags take precedence
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE, value_name = "FILE")]

@@ -4,11 +4,12 @@
 //! Containers survive the death of containerd and of the agent: each sandbox has its own shim process, and the next
 //! containerd with the same state directory finds them.
 
-use super::{Runtime, pause};
+use super::Runtime;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::tail::tail;
 use kybern_node_images::import::Importer;
+use kybern_node_images::pause;
 use kybern_node_images::registries::Registries;
 use kybern_node_runtime::cri::{self, CriClient};
 use kybern_node_runtime::events::{self, ContainerEvent, RuntimeEvent};

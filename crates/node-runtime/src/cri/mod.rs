@@ -3,8 +3,8 @@
 use super::{POD_UID, Runtime};
 use crate::CgroupDriver;
 use crate::error::{Error, Result};
-use crate::pull_monitor::{PullMonitor, with_lease};
 use crate::operation_metrics::RUNTIME_OPERATIONS;
+use crate::pull_monitor::{PullMonitor, with_lease};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;

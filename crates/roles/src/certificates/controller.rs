@@ -27,15 +27,15 @@ const DEFAULT_PAUSE: SignedDuration = SignedDuration::from_mins(10);
 const MAX_WAIT: Duration = Duration::from_secs(86_400);
 
 /// Executes rotation steps while this server is the leader.
-pub(crate) struct RotationController {
-    pub(crate) manager: Arc<CertificateManager>,
+pub struct RotationController {
+    pub manager: Arc<CertificateManager>,
     /// Transport to this server's API.
-    pub(crate) api: Arc<dyn Transport>,
-    pub(crate) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub api: Arc<dyn Transport>,
+    pub members: watch::Receiver<Arc<Vec<MemberInfo>>>,
+    pub clock: Arc<dyn Clock>,
     /// The Raft term in which this server is the leader. It is sent with every write, so that a former leader's writes
     /// are rejected.
-    pub(crate) term: u64,
+    pub term: u64,
 }
 
 /// A watch on all nodes. There may be thousands of them, so the watch only runs while a rotation needs to know their
@@ -69,7 +69,7 @@ impl NodeWatch {
 
 impl RotationController {
     /// Runs until `cancel` is cancelled.
-    pub(crate) async fn run(mut self, cancel: CancellationToken) {
+    pub async fn run(mut self, cancel: CancellationToken) {
         let informers = RotationInformers::start(&self.api, &cancel);
         let (mut config_map_changes, mut secret_changes) =
             (informers.config_map.subscribe(), informers.secret.subscribe());

@@ -28,28 +28,28 @@ const MAX_CLOCK_ROLLBACK: jiff::SignedDuration = jiff::SignedDuration::from_mins
 
 /// The names in a server's certificates, and the paths of its files.
 #[derive(Debug, Clone)]
-pub(crate) struct CertificateConfig {
+pub struct CertificateConfig {
     /// The server's name.
-    pub(crate) name: String,
+    pub name: String,
     /// Address at which the other servers reach it.
-    pub(crate) address: String,
+    pub address: String,
     /// URL of its API.
-    pub(crate) url: String,
+    pub url: String,
     /// Names and addresses of its API.
-    pub(crate) sans: Vec<San>,
+    pub sans: Vec<San>,
     /// The cluster's DNS domain.
-    pub(crate) domain: &'static str,
+    pub domain: &'static str,
     /// The groups in the client certificate that it presents to the APIs of other servers.
-    pub(crate) groups: &'static [&'static str],
+    pub groups: &'static [&'static str],
     /// Path of the administrator's kubeconfig, or `None` if no kubeconfig is written.
-    pub(crate) kubeconfig: Option<PathBuf>,
+    pub kubeconfig: Option<PathBuf>,
     /// File permissions for the kubeconfig. If `None`, an existing file keeps its permissions.
-    pub(crate) kubeconfig_mode: Option<u32>,
+    pub kubeconfig_mode: Option<u32>,
 }
 
 /// Holds the cluster's keys and issues this server's certificates. The TLS configurations and authenticators that it
 /// creates always use the current set of keys.
-pub(crate) struct CertificateManager {
+pub struct CertificateManager {
     config: CertificateConfig,
     /// The current names and addresses of the API. `config` has the initial ones.
     sans: Mutex<Vec<San>>,
@@ -60,11 +60,11 @@ pub(crate) struct CertificateManager {
     current_keys: ArcSwap<ClusterKeys>,
     key_store: Arc<KeyStore>,
     /// The API's serving certificate.
-    pub(crate) serving_identity: Arc<Identity>,
+    pub serving_identity: Arc<Identity>,
     /// The certificate for connections between servers, and the CAs that verify the other servers' certificates.
-    pub(crate) peer_credentials: (Arc<Identity>, Arc<TrustStore>),
+    pub peer_credentials: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for calling other servers' APIs, and the CAs that verify those APIs' certificates.
-    pub(crate) relay_credentials: (Arc<Identity>, Arc<TrustStore>),
+    pub relay_credentials: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for extension API servers, and the CAs that those servers must trust.
     front_proxy: (Arc<Identity>, watch::Sender<Arc<ClientAuthorities>>),
     /// The authenticator that verifies client certificates. None until `set_authenticator` is called.
@@ -109,7 +109,7 @@ impl CertificateManager {
     ///
     /// # Errors
     /// Fails if the keys cannot be used.
-    pub(crate) fn new(
+    pub fn new(
         key_store: Arc<KeyStore>,
         config: CertificateConfig,
         clock: Arc<dyn Clock>,
@@ -138,7 +138,7 @@ impl CertificateManager {
     }
 
     /// Returns the current keys.
-    pub(crate) fn keys(&self) -> Arc<ClusterKeys> {
+    pub fn keys(&self) -> Arc<ClusterKeys> {
         self.current_keys.load_full()
     }
 
@@ -148,7 +148,7 @@ impl CertificateManager {
     }
 
     /// Returns true if `host` is one of the names or addresses in this server's API certificate.
-    pub(crate) fn has_api_name(&self, host: &str) -> bool {
+    pub fn has_api_name(&self, host: &str) -> bool {
         let requested = San::host(host);
         self.sans.lock().iter().any(|san| match (san, &requested) {
             (San::Dns(name), San::Dns(requested)) => name.eq_ignore_ascii_case(requested),
@@ -157,18 +157,18 @@ impl CertificateManager {
     }
 
     /// Returns the identity that this server presents to extension API servers.
-    pub(crate) fn front_proxy(&self) -> FrontProxy {
+    pub fn front_proxy(&self) -> FrontProxy {
         let (identity, authorities) = &self.front_proxy;
         FrontProxy { identity: identity.clone(), authorities: authorities.subscribe() }
     }
 
     /// Returns a receiver that is notified of every new set of keys.
-    pub(crate) fn watch_generation(&self) -> watch::Receiver<u64> {
+    pub fn watch_generation(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
 
     /// Sets the authenticator whose client CAs are updated with every new set of keys.
-    pub(crate) fn set_authenticator(&self, authenticator: Arc<X509Authenticator>) {
+    pub fn set_authenticator(&self, authenticator: Arc<X509Authenticator>) {
         *self.authenticator.lock() = Some(authenticator);
     }
 
@@ -200,7 +200,7 @@ impl CertificateManager {
     ///
     /// # Errors
     /// Fails if a name is invalid. In that case, the old certificate stays in use.
-    pub(crate) fn set_api_names(&self, names: Vec<San>) -> Result<()> {
+    pub fn set_api_names(&self, names: Vec<San>) -> Result<()> {
         let previous = std::mem::replace(&mut *self.sans.lock(), names);
         let result =
             self.issue_certificates(&self.keys()).and_then(|certificates| self.replace_certificates(&certificates));
@@ -232,7 +232,7 @@ impl CertificateManager {
 
     /// Renews the server's own certificates when they are due, until `cancel` is cancelled. They are first issued at
     /// startup.
-    pub(crate) async fn run_renewal(self: Arc<Self>, cancel: CancellationToken) {
+    pub async fn run_renewal(self: Arc<Self>, cancel: CancellationToken) {
         while cancel.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             let issued_at = *self.issued_at.lock();
             if !is_renewal_due(issued_at, self.clock.now()) {
@@ -256,7 +256,7 @@ impl CertificateManager {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) fn write_kubeconfig(&self) -> Result<()> {
+    pub fn write_kubeconfig(&self) -> Result<()> {
         let Some(path) = &self.config.kubeconfig else { return Ok(()) };
         let keys = self.keys();
         if let Err(error) = kubeconfig::move_aside_if_stale(path, &self.config.url, &keys) {

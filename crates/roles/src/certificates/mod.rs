@@ -17,4 +17,4 @@ pub(super) use controller::RotationController;
 pub(super) use manager::{CertificateConfig, CertificateManager};
 pub(super) use receiver::KeyReceiver;
 
-pub(crate) use rotation_state::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
+pub use rotation_state::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};

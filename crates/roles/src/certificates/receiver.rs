@@ -86,16 +86,16 @@ pub(super) fn log_failure(message: &str, error: &anyhow::Error) {
 }
 
 /// Installs the keys that the leader publishes.
-pub(crate) struct KeyReceiver {
+pub struct KeyReceiver {
     /// Manages the installed keys.
-    pub(crate) manager: Arc<CertificateManager>,
+    pub manager: Arc<CertificateManager>,
     /// Transport to this server's API.
-    pub(crate) api: Arc<dyn Transport>,
+    pub api: Arc<dyn Transport>,
 }
 
 impl KeyReceiver {
     /// Runs until `cancel` is cancelled.
-    pub(crate) async fn run(self, cancel: CancellationToken) {
+    pub async fn run(self, cancel: CancellationToken) {
         let informers = RotationInformers::start(&self.api, &cancel);
         let (mut config_map_changes, mut secret_changes) =
             (informers.config_map.subscribe(), informers.secret.subscribe());

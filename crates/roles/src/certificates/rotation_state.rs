@@ -16,7 +16,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// ConfigMap key for the latest request ([`RotationRequest`]).
-pub(crate) const REQUEST_KEY: &str = "request";
+pub const REQUEST_KEY: &str = "request";
 /// ConfigMap key for the last completed request.
 const DONE_KEY: &str = "done";
 /// ConfigMap key for a message to users about what the current step is waiting for.
@@ -32,7 +32,7 @@ const BUNDLE_KEY: &str = "bundle";
 
 /// The certificates or keys to replace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RotationKind {
+pub enum RotationKind {
     /// The certificates of servers and nodes.
     LeafCertificates,
     /// The CAs, and therefore all certificates.
@@ -43,12 +43,12 @@ pub(crate) enum RotationKind {
 
 /// A request for a rotation: `leaves/ID`, `authorities/ID/SECONDS` or `sealing/ID/SECONDS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RotationRequest {
-    pub(crate) kind: RotationKind,
+pub struct RotationRequest {
+    pub kind: RotationKind,
     /// Distinguishes requests of the same kind.
-    pub(crate) id: String,
+    pub id: String,
     /// Minimum duration of each step, so that clients that read the CAs only occasionally have time to pick them up.
-    pub(crate) pause: SignedDuration,
+    pub pause: SignedDuration,
 }
 
 impl fmt::Display for RotationRequest {
@@ -80,28 +80,28 @@ impl FromStr for RotationRequest {
 
 /// The contents of the ConfigMap.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RotationState {
+pub struct RotationState {
     /// The generation (sequence number) of the published set of keys. None until the first set is published.
-    pub(crate) generation: Option<u64>,
+    pub generation: Option<u64>,
     /// The generation in which leaf certificates were last invalidated. Nodes must replace older certificates.
-    pub(crate) min_generation: u64,
+    pub min_generation: u64,
     /// The CAs that the nodes must trust, as PEM.
-    pub(crate) ca: String,
+    pub ca: String,
     /// When the current step was published.
-    pub(crate) step_start_time: Option<Timestamp>,
+    pub step_start_time: Option<Timestamp>,
     /// The latest request.
-    pub(crate) request: String,
+    pub request: String,
     /// The last completed request.
-    pub(crate) completed_request: String,
+    pub completed_request: String,
     /// The condition that the current step is waiting for, as a message to users.
-    pub(crate) status: String,
+    pub status: String,
     /// The generation that each server has installed, by server name.
-    pub(crate) servers: BTreeMap<String, u64>,
+    pub servers: BTreeMap<String, u64>,
 }
 
 impl RotationState {
     /// Reads the ConfigMap. Values that cannot be parsed count as missing.
-    pub(crate) fn from_object(object: &Object) -> Self {
+    pub fn from_object(object: &Object) -> Self {
         let mut data = object.deserialize::<ConfigMap>().ok().and_then(|map| map.data).unwrap_or_default();
         let servers =
             data.iter().filter_map(|(k, v)| Some((k.strip_prefix(SERVER_KEY_PREFIX)?.to_owned(), v.parse().ok()?)));
