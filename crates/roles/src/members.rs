@@ -27,8 +27,10 @@ pub struct ServersRequest {
 /// The role of a member in Raft. It is sent as the word in [`Self::part`], which released versions expect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
+    /// Orders all writes.
     #[serde(rename = "leads")]
     Leader,
+    /// Votes, and has a copy of the data.
     #[default]
     #[serde(rename = "votes")]
     Follower,
@@ -41,6 +43,7 @@ pub enum MemberRole {
 }
 
 impl MemberRole {
+    /// Returns the word in the column `ROLE` of `kybern server list`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -64,10 +67,13 @@ impl MemberRole {
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
+    /// ID in Raft.
     pub id: u64,
+    /// Name of the server.
     pub name: String,
     /// Address at which the other servers reach it.
     pub address: String,
+    /// Role in Raft.
     #[serde(rename = "part")]
     pub role: MemberRole,
     /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown
