@@ -8,7 +8,7 @@
 //! in the record, in an event and in the log.
 //!
 //! Objects are applied at once. Whatever can delete something (pruning, and upgrading a chart) waits until the file has
-//! stayed the same for a while, and until all files in the directory are complete ([`scan`]).
+//! stayed the same for a while, and until all files in the directory are complete (`scan`).
 
 mod apply;
 mod directory;

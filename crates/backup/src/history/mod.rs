@@ -1,7 +1,7 @@
 //! The history of an object: who has changed which fields, and when.
 //!
 //! The history is derived from past states of the object and from their managed fields. The states come from the API
-//! and from snapshots. [`fields`] compares two states, and [`audit`] finds the users in the audit log.
+//! and from snapshots. `fields` compares two states, and [`audit`] finds the users in the audit log.
 
 pub mod audit;
 mod fields;

@@ -1,7 +1,7 @@
 //! Migrates clusters from Kubernetes to Kybern and back, using etcd snapshots.
 //!
 //! [`source`] opens the snapshot to import, [`import`] creates the data of a new cluster from it, and [`export`] writes
-//! an etcd snapshot. [`filter`] decides which objects are migrated.
+//! an etcd snapshot. `filter` decides which objects are migrated.
 
 mod crd;
 pub mod encryption;

@@ -3,8 +3,8 @@
 //! [`mod@format`] reads and writes the file, and [`secret`] derives its key. [`directory`] saves, lists and prunes
 //! snapshots in a directory, [`s3`] does the same in a bucket, and [`retention`] selects what is deleted. [`restore`]
 //! creates the data directory for a new cluster. [`objects`] reads single objects, which [`extract`] prints and
-//! [`diff`] compares. Servers create snapshots in `kybern_roles::snapshots`, and [`local`] creates them from a single server's
-//! data.
+//! [`diff`] compares. Servers create snapshots in `kybern_roles::snapshots`, and [`local`] creates them from a single
+//! server's data.
 
 mod compression;
 pub mod diff;
