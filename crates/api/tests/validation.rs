@@ -61,6 +61,13 @@ fn update(def: &KindDef, stored: &Value, changes: &[(String, Value)], subresourc
     decode_and_validate(def, &body, Some(stored), subresource)
 }
 
+/// A new pod's status is replaced, so the status that a case starts from is written afterwards.
+fn restore_pod_status(def: &KindDef, stored: &mut Value, body: &Value) {
+    if def.kind == "Pod" && body["status"].is_object() {
+        stored["status"] = kybern_cases::overlay(stored["status"].clone(), &body["status"]);
+    }
+}
+
 /// Runs a case. Returns None if it passes, or a description of the failure.
 fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let body = with_changes(base.clone(), &case.set);
@@ -69,10 +76,7 @@ fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
         if !causes.is_empty() {
             return Some(format!("the object is already invalid before the update: {causes:#?}"));
         }
-        // A new pod's status is replaced, so the status that the case starts from is written afterwards.
-        if def.kind == "Pod" && body["status"].is_object() {
-            stored["status"] = kybern_cases::overlay(stored["status"].clone(), &body["status"]);
-        }
+        restore_pod_status(def, &mut stored, &body);
         causes = update(def, &stored, changes, &case.subresource).1;
     }
     let cause_matches = |have: &String, want: &String| match want.strip_suffix("...") {
@@ -113,8 +117,10 @@ fn stored_objects_that_break_a_rule_can_be_labelled_and_lose_their_finalizers() 
         if def.verbs == ["create"] || case.expect.is_empty() {
             return None;
         }
-        let mut stored = decode_and_validate(def, &with_changes(base.clone(), &case.set), None, "").0;
+        let body = with_changes(base.clone(), &case.set);
+        let mut stored = decode_and_validate(def, &body, None, "").0;
         if let Some(changes) = &case.update {
+            restore_pod_status(def, &mut stored, &body);
             stored = update(def, &stored, changes, &case.subresource).0;
         }
         stored["metadata"]["finalizers"] = json!(["example.com/a"]);

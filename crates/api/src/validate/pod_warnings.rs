@@ -283,7 +283,8 @@ mod tests {
     fn template_warnings_are_returned_only_on_create_or_when_the_spec_changes() {
         let def = crate::kinds::find("apps", "deployments").expect("a kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
-        let deployment = json!({"spec": {"template": {"spec": {"hostAliases": [{"ip": "a"}, {"ip": "a"}]}}}});
+        let deployment = json!({"metadata": {"name": "a"},
+            "spec": {"template": {"spec": {"hostAliases": [{"ip": "a"}, {"ip": "a"}]}}}});
         let warnings = super::super::warnings(&ctx, &deployment, None);
         assert_eq!(warnings.len(), 1);
         assert!(warnings[0].starts_with("spec.template.spec.hostAliases[1].ip: duplicate"), "{warnings:?}");

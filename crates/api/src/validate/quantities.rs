@@ -88,9 +88,7 @@ pub fn validate_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Cause
 /// Validates a resource name in a container's requests or limits. `name` is the key of `entry`.
 pub fn validate_container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let reported_name = name.into();
-    for problem in names::qualified_name(name) {
-        entry.invalid_value(&reported_name, &problem, out);
-    }
+    validate_resource_name(entry, name, out);
     if !name.contains('/') && !CONTAINER_RESOURCES.contains(&name) && !is_hugepages(name) {
         entry.invalid_value(&reported_name, "must be a standard resource for containers", out);
     } else if has_third_party_domain(name) && !is_extended_resource(name) {

@@ -203,9 +203,11 @@ cases:
   set: [[/spec/containers/0/resources, {limits: {cpu: -1, gpu: 1, x.io/gpu: 500m}}]]
   expect:
   - "spec.containers[0].resources.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"
+  - "spec.containers[0].resources.limits[gpu]: Invalid value: \"gpu\": must be a standard resource type or fully qualified"
   - "spec.containers[0].resources.limits[gpu]: Invalid value: \"gpu\": must be a standard resource for containers"
   - "spec.containers[0].resources.limits[x.io/gpu]: Invalid value: \"500m\": must be an integer"
   - "spec.containers[0].resources.requests[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"
+  - "spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource type or fully qualified"
   - "spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource for containers"
   - "spec.containers[0].resources.requests[x.io/gpu]: Invalid value: \"500m\": must be an integer"
 - name: privileged with allowPrivilegeEscalation false
@@ -509,7 +511,9 @@ cases:
   - "spec.securityContext.seLinuxChangePolicy: Unsupported value: \"\": supported values: \"MountOption\", \"Recursive\""
 - name: overhead of an unknown resource
   set: [[/spec/overhead, {gpu: 1}]]
-  expect: ["spec.overhead.limits[gpu]: Invalid value: \"gpu\": must be a standard resource for containers"]
+  expect:
+  - "spec.overhead.limits[gpu]: Invalid value: \"gpu\": must be a standard resource type or fully qualified"
+  - "spec.overhead.limits[gpu]: Invalid value: \"gpu\": must be a standard resource for containers"
 - name: invalid label value in a required node affinity
   set: [[/spec/affinity, {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: In, values: ["b c"]}]}]}}}]]
   expect: ["spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0].matchExpressions[0].values[0]: Invalid value: \"b c\": ..."]
