@@ -194,7 +194,8 @@ async fn definitions_and_objects_that_an_older_release_accepted_stay_usable() {
     let (crd_path, path) = (format!("{DEFINITIONS}/crontabs.stable.example.com"), format!("{CRONTABS}/a"));
     let mut stored = server.call("GET", &crd_path, &no_body()).await.json();
     stored["spec"]["versions"][0]["deprecated"] = true.into();
-    let updated = server.call("PUT", &crd_path, &stored).await;
+    // A patch, because the server may be updating the status at the same time.
+    let updated = server.call("PATCH", &crd_path, &json!({"spec": stored["spec"].take()})).await;
     assert!(updated.code == 200 && updated.text().contains("(?x)"), "{}", updated.text());
     let mut stored = server.call("GET", &path, &no_body()).await.json();
     stored["spec"]["image"] = "image".into();

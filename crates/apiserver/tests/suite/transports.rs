@@ -162,7 +162,8 @@ async fn in_process_reads_match_http_and_grpc() {
         let list = clients.in_process.list(&resource, &in_namespace(namespace)).await.expect("a list");
         let objects: Vec<Value> = list.items.iter().map(|object| object.tree().expect("JSON")).collect();
         assert!(objects.iter().any(|object| object["metadata"]["name"] == name), "{objects:?}");
-        assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
+        let remote_items = remote_body["items"].as_array().expect("items").iter().cloned();
+        assert_eq!(objects, remote_items.map(without_type_meta).collect::<Vec<_>>(), "{resource:?}");
         assert_eq!(clients.initial_objects_from_feed(&resource, namespace).await, objects, "{resource:?}");
     }
     clients.listener.shut_down().await;
