@@ -205,7 +205,7 @@ async fn a_watch_ends_when_its_client_loses_read_permission() {
     let mut watches = WatchStream::open_with_watch(&server, watch("a", "")).await;
     server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2");
-    server.deny([Permission::ReadKeys(ReadVerb::Watch), Permission::WriteKeys]);
+    server.deny([Permission::ReadKeys(ReadVerb::Watch), Permission::ReadKeys(ReadVerb::Get)]);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(31)).await;
     tokio::time::resume();
