@@ -67,7 +67,7 @@ cases:
   set: [[/metadata/name, a.b], [/spec/completionMode, Indexed], [/spec/completions, 2], [/spec/parallelism, 1]]
   expect: ["metadata.name: Invalid value: \"a.b\": will not able to create pod with invalid DNS label: a.b-1"]
 - name: a name too long for the label that pods get
-  set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]]
+  set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa], [/metadata/labels, {a: b}]]
   expect:
   - "spec.template.labels: Invalid value: ..."
   - "spec.template.labels: Invalid value: ..."

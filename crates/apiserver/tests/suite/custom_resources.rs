@@ -161,13 +161,15 @@ async fn a_version_has_only_its_own_selectable_fields_and_the_stored_defaults() 
 
 /// Changes the JSON of a stored object without validation.
 async fn change_stored_text(server: &TestServer, key: &str, replacements: &[(&str, &str)]) {
-    let stored = server.store.get(key.as_bytes()).expect(key).value;
-    let mut text = String::from_utf8_lossy(&stored).into_owned();
+    let stored = server.store.get(key.as_bytes()).expect(key);
+    let revision = format!(r#""resourceVersion":"{}""#, stored.mod_revision);
+    let mut text = String::from_utf8_lossy(&stored.value).replacen(&revision, r#""resourceVersion":"""#, 1);
     for (from, to) in replacements {
         assert!(text.contains(from), "{text}");
         text = text.replace(from, to);
     }
-    let put = Op::Put { key: key.to_owned().into(), value: text.into(), revision_offset: None, lease: 0, ttl: None };
+    let revision_offset = stored.revision_offset;
+    let put = Op::Put { key: key.to_owned().into(), value: text.into(), revision_offset, lease: 0, ttl: None };
     server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
 }
 
