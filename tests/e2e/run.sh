@@ -46,5 +46,5 @@ if [ -z "${KUBECONFIG:-}" ]; then
   fi
 fi
 say "end-to-end tests with $("$KUBECTL" version --client 2>/dev/null | head -n 1)"
-cargo test --profile "$profile" --locked --package kybern-e2e -- --test-threads 4 "$@"
+cargo test --profile "$profile" --locked --package kybern-e2e --no-fail-fast -- --test-threads 4 "$@"
 report_success
