@@ -33,7 +33,8 @@ list_commands() {
   echo "$* --help"
   sed -nE 's/^ {2,6}((-[A-Za-z]), )?(--[a-z0-9-]+).*/\2 \3/p' <<<"$help" | tr ' ' '\n' | sed -n "s/^-/$* -/p"
   for command in $(sed -nE '/^Commands:/,/^$/s/^  ([a-z][a-z-]*).*/\1/p' <<<"$help"); do
-    [ "$command" = help ] || list_commands "$@" "$command"
+    # `kybern kubectl` passes its arguments on, so its help is that of kubectl.
+    [ "$command" = help ] || [ "$command" = kubectl ] || list_commands "$@" "$command"
   done
 }
 

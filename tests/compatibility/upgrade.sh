@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests upgrade, backup and restore with data written by an older release, first for a single server and then for a dev
-# cluster with pods. Needs root. Takes as long as a cold build the first time, and minutes after that.
+# Tests upgrade, rollback, backup and restore of a dev cluster with pods that an older release has created. Needs root.
+# Takes as long as a cold build the first time, and minutes after that.
 #   tests/compatibility/upgrade.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -19,13 +19,11 @@ servers=(server-1 server-2 server-3)
 nodes=(node-1 node-2)
 size=(--servers "${#servers[@]}" --nodes "${#nodes[@]}")
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-upgrade.XXXXXX")
-server=
 writes=0
 
 finish() {
   local code=$?
-  [ -z "$server" ] || { kill "$server" && wait "$server"; } 2>/dev/null || true
-  [ $code = 0 ] || tail -n 30 "$work/server.log" "$cluster_dir"/*/kybern.log 2>/dev/null || true
+  [ $code = 0 ] || tail -n 30 "$cluster_dir"/*/kybern.log 2>/dev/null || true
   rm -rf "$work"
   "$KYBERN" dev delete --name $name
   exit $code
@@ -59,27 +57,6 @@ write_objects() {
   kube delete configmap settings-20
   kube create role reader --verb=get,list --resource=configmaps
   kube create rolebinding reader --role=reader --user=jane
-}
-
-test_single_server() {
-  say "writing a server's data with the older release"
-  kubeconfig=$work/kubeconfig
-  # The name and the ranges must match tests/e2e/src/local_server.rs.
-  "$old" server --config /nonexistent --node-name first --node-ip 127.0.0.1 --https-listen-port 20643 \
-    --peer-port 20680 --data-dir "$work/data" --write-kubeconfig "$kubeconfig" \
-    --cluster-cidr 10.42.0.0/16,fd42::/56 --service-cidr 10.43.0.0/16,fd43::/112 >"$work/server.log" 2>&1 &
-  server=$!
-  # Without this file, kubectl would connect to another server.
-  eventually "the old server writes its kubeconfig" test -s "$kubeconfig"
-  eventually "the old server is ready" kube get --raw /readyz >/dev/null
-  write_objects >/dev/null
-  kube get configmaps,secrets,roles,rolebindings --output json >"$work/objects.json"
-  kill "$server"
-  wait "$server" || true
-  server=
-  rm "$work/server.log"
-  say "saving and restoring the data with this release"
-  KYBERN_OLD_DATA=$work cargo test --profile "$profile" --locked --package kybern-e2e --test old_data -- --ignored
 }
 
 # Starts one pod per node plus two more, and creates a marker file in each container.
@@ -217,5 +194,4 @@ test_cluster() {
   say "all objects are there, and no container was restarted"
 }
 
-test_single_server
 test_cluster

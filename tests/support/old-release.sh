@@ -6,14 +6,18 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."
 commit=$(git rev-parse --short=12 "${1:-6b955de}^{commit}")
-old=$KYBERN_CACHE/releases/$commit
+old=$KYBERN_CACHE/releases/$commit-$profile
 if [ ! -x "$old/kybern" ]; then
   say "building the release $commit" >&2
   rm -rf "$old"
   mkdir -p "$old/source"
   git archive "$commit" | tar -x -C "$old/source"
-  (cd "$old/source" && CARGO_TARGET_DIR=$old/target cargo build --release --locked --package kybern >&2)
-  mv "$old/target/release/kybern" "$old/"
-  rm -rf "$old/source" "$old/target"
+  # The releases share their dependencies. Files from an archive have old times, so Cargo would take them for unchanged.
+  find "$old/source" -type f -exec touch {} +
+  target=$KYBERN_CACHE/releases/target
+  (cd "$old/source" && CARGO_TARGET_DIR=$target CARGO_INCREMENTAL=0 \
+    cargo build --profile "$profile" --locked --package kybern >&2)
+  mv "$target/${profile/#dev/debug}/kybern" "$old/"
+  rm -rf "$old/source"
 fi
 echo "$old/kybern"

@@ -62,6 +62,11 @@ impl LocalServer {
         ["--server".to_owned(), self.url.clone(), "--token".to_owned(), token]
     }
 
+    /// Returns the URL of the API.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
     /// Returns the data directory.
     pub fn data_dir(&self) -> &str {
         &self.data_dir

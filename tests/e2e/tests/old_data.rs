@@ -1,12 +1,12 @@
-//! Tests backup and restore with data written by an older release. tests/compatibility/upgrade.sh creates that data.
+//! Opens the data that each released commit has written. tests/compatibility/record-data.sh creates the archives.
 
 use kybern_e2e::{Kybern, LocalServer, TempDir, require_env};
 use serde_json::Value;
 use std::process::Command;
 
-/// The kubectl arguments for listing the objects that tests/compatibility/upgrade.sh created.
+/// The kubectl arguments for listing the objects that are in an archive's `objects.json`.
 const LIST_OBJECTS_ARGS: [&str; 6] =
-    ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
+    ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings,services", "-o", "json"];
 
 /// Returns the user-created objects in a JSON list, without their resourceVersions.
 fn objects(list: &str) -> Vec<Value> {
@@ -18,41 +18,73 @@ fn objects(list: &str) -> Vec<Value> {
     items
 }
 
-#[test]
-#[ignore = "needs data that an older release has written: run tests/compatibility/upgrade.sh"]
-fn the_data_of_an_older_release_is_saved_and_restored() {
-    let Some([program, old_dir]) = require_env(["KYBERN", "KYBERN_OLD_DATA"]) else { return };
-    let (kybern, dir) = (Kybern { program, kubeconfig: String::new() }, TempDir::new("upgrade"));
-    let expected = objects(&std::fs::read_to_string(format!("{old_dir}/objects.json")).expect("the objects"));
-    assert!(expected.len() > 20, "{} objects", expected.len());
-    let start = |name: &str, flags: &[&str]| {
-        let server = LocalServer::start(&dir, name, flags);
+/// An unpacked archive. Its data directory is that of the server `first`.
+struct ReleasedData {
+    kybern: Kybern,
+    dir: TempDir,
+}
+
+impl ReleasedData {
+    fn unpack(commit: &str) -> Option<Self> {
+        let [program] = require_env(["KYBERN"])?;
+        let dir = TempDir::new(&format!("old-data-{commit}"));
+        let archive = format!("{}/../compatibility/data/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let status = Command::new("tar").args(["--extract", "--file", &archive, "--directory", &dir.path("")]).status();
+        assert!(status.expect("tar").success(), "cannot unpack {archive}");
+        std::fs::rename(dir.path("data"), dir.path("first")).expect("the data directory");
+        std::fs::write(dir.path("passphrase"), "correct horse battery staple").expect("a file");
+        Some(Self { kybern: Kybern { program, kubeconfig: String::new() }, dir })
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.dir.path(name)).expect(name)
+    }
+
+    /// Starts a server, and checks that it has all objects.
+    fn start(&self, name: &str, flags: &[&str]) -> LocalServer {
+        let expected = objects(&self.read("objects.json"));
+        assert!(expected.len() > 40, "{} objects", expected.len());
+        let server = LocalServer::start(&self.dir, name, flags);
         server.wait_until_ready();
         let actual = objects(&server.kubectl().run(&LIST_OBJECTS_ARGS, None).expect("the objects"));
         assert!(actual == expected, "{name}: {actual:#?} instead of {expected:#?}");
         server
-    };
-    let passphrase = dir.path("passphrase");
-    std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
-    let snapshot = |command: &[&str]| {
-        kybern.snapshot(&[command, &["--passphrase-file", &passphrase]].concat()).expect("success");
-    };
+    }
 
-    let (file, old_data_dir) = (dir.path("old.snapshot"), format!("{old_dir}/data"));
-    snapshot(&["save", &file, "--local", "--data-dir", &old_data_dir]);
-    snapshot(&["restore", &file, "--data-dir", &dir.path("second")]);
-    drop(start("second", &[]));
+    fn snapshot(&self, action: &str, file: &str, flags: &[&str]) {
+        let (file, passphrase) = (self.dir.path(file), self.dir.path("passphrase"));
+        self.kybern.snapshot(&[&[action, &file, "--passphrase-file", &passphrase], flags].concat()).expect("success");
+    }
 
-    let cp_status = Command::new("cp").args(["--archive", &old_data_dir, &dir.path("first")]).status().expect("cp");
-    assert!(cp_status.success());
-    let upgraded = start("first", &[]);
-    let file = dir.path("upgraded.snapshot");
-    snapshot(&["save", &file, "--kubeconfig", upgraded.kubeconfig()]);
-    drop(upgraded);
-    snapshot(&["restore", &file, "--data-dir", &dir.path("third")]);
-    let restored = start("third", &[]);
-    let join_flags = restored.join_flags();
-    let others = ["fourth", "fifth"].map(|name| start(name, &join_flags.each_ref().map(String::as_str)));
-    others[1].kubectl().run(&["create", "configmap", "new"], None).expect("the new cluster accepts writes");
-    others[0].kubectl().run(&["get", "configmap", "new"], None).expect("the three servers are one cluster");
+    fn restore(&self, file: &str, name: &str) -> LocalServer {
+        self.snapshot("restore", file, &["--data-dir", &self.dir.path(name)]);
+        self.start(name, &[])
+    }
+
+    /// Saves the data before and after an upgrade, and restores both. Then a server joins with the release's token.
+    fn upgrade_and_restore(&self) {
+        self.snapshot("save", "old.snapshot", &["--local", "--data-dir", &self.dir.path("first")]);
+        drop(self.restore("old.snapshot", "second"));
+
+        let upgraded = self.start("first", &[]);
+        self.snapshot("save", "upgraded.snapshot", &["--kubeconfig", upgraded.kubeconfig()]);
+        drop(upgraded);
+        let restored = self.restore("upgraded.snapshot", "third");
+        let joined = self.start("fourth", &["--server", restored.url(), "--token", self.read("server-token").trim()]);
+        joined.kubectl().run(&["create", "configmap", "new"], None).expect("the new cluster accepts writes");
+        restored.kubectl().run(&["get", "configmap", "new"], None).expect("the servers are one cluster");
+    }
+}
+
+#[test]
+fn data_of_6b955de_is_upgraded_saved_and_restored() {
+    let Some(data) = ReleasedData::unpack("6b955de") else { return };
+    data.upgrade_and_restore();
+}
+
+#[test]
+fn data_and_a_snapshot_of_01606c7f_are_upgraded_saved_and_restored() {
+    let Some(data) = ReleasedData::unpack("01606c7f") else { return };
+    drop(data.restore("saved.snapshot", "from-saved"));
+    data.upgrade_and_restore();
 }
