@@ -24,6 +24,7 @@ cases:
 - name: driver without a spec
   set: [[/spec, null]]
 - name: tokens in secrets without token requests
+  since: "1.35"
   set: [[/spec/serviceAccountTokenInSecrets, true]]
   expect: ["spec.serviceAccountTokenInSecrets: Invalid value: true: serviceAccountTokenInSecrets is set but no tokenRequests are specified"]
 - name: a name of 64 characters

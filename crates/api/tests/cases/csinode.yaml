@@ -20,4 +20,5 @@ cases:
 - name: drivers may be added and removed
   update: [[/spec/drivers, [{name: e.io, nodeID: j}]]]
 - name: the number of volumes may change
+  since: "1.35"
   update: [[/spec/drivers, [{name: d.io, nodeID: i, allocatable: {count: 8}}]]]

@@ -4,6 +4,7 @@ base: {metadata: {name: gpu}, spec: {selectors: [{cel: {expression: "true"}}], c
 cases:
 - name: valid class
 - name: missing and invalid fields
+  since: "1.36"
   set: [[/spec, {selectors: [{}], config: [{}], extendedResourceName: cpu}]]
   expect:
   - "spec.selectors[0].cel: Required value"

@@ -68,6 +68,7 @@ cases:
   set: [[/spec/rules/0/http/paths/0/backend, {}]]
   expect: ["spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required"]
 - name: a service whose name begins with a digit
+  since: "1.36"
   set: [[/spec/rules/0/http/paths/0/backend/service/name, 1st]]
 - name: no service name
   set: [[/spec/rules/0/http/paths/0/backend/service/name, ""]]

@@ -91,6 +91,7 @@ cases:
   - "spec.containers[0].env[0].valueFrom.resourceFieldRef.resource: Unsupported value: \"limits.gpu\": supported values: \"limits.cpu\"..."
   - "spec.containers[0].env[1].valueFrom.resourceFieldRef.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1 are supported with the cpu resource"
 - name: fileKeyRef needs an existing emptyDir volume
+  since: "1.35"
   set:
   - [/spec/volumes/1, {name: more, configMap: {name: m}}]
   - [/spec/containers/0/env, [{name: A, valueFrom: {fileKeyRef: {volumeName: data, path: a, key: A}}}, {name: B, valueFrom: {fileKeyRef: {volumeName: more, path: a, key: B}}}, {name: C, valueFrom: {fileKeyRef: {volumeName: none, path: ../a, key: C}}}]]
@@ -376,6 +377,7 @@ cases:
   update: [[/spec/containers/0/resources/requests/cpu, 200m]]
   expect: [": Forbidden: static pods cannot be resized"]
 - name: a resize changes init containers
+  since: "1.36"
   subresource: resize
   update: [[/spec/initContainers/0/resources, {requests: {cpu: 1}}]]
 - name: a resize changes resources
@@ -396,6 +398,7 @@ cases:
   update: [[/spec/containers/0/resources/requests/ephemeral-storage, 1Gi]]
   expect: ["spec: Forbidden: only cpu and memory resources are mutable"]
 - name: a resize changes pod-level resources
+  since: "1.36"
   subresource: resize
   set: [[/spec/resources, {requests: {cpu: 500m}, limits: {cpu: 2}}]]
   update: [[/spec/resources, {requests: {cpu: 1}, limits: {cpu: 3, memory: 1Gi}}]]
@@ -403,11 +406,13 @@ cases:
   subresource: resize
   update: [[/spec/resources, {limits: {cpu: 2}}]]
 - name: a resize does not remove pod-level resources
+  since: "1.36"
   subresource: resize
   set: [[/spec/resources, {limits: {cpu: 2}}]]
   update: [[/spec/resources, null]]
   expect: ["spec.resources: Forbidden: pod-level resources cannot be removed"]
 - name: a resize does not change pod-level huge pages
+  since: "1.36"
   subresource: resize
   set: [[/spec/resources, {limits: {cpu: 2}}]]
   update: [[/spec/resources/limits/hugepages-2Mi, 2Mi]]
@@ -460,6 +465,7 @@ cases:
 - name: hostname override
   set: [[/spec/hostnameOverride, a.example.com]]
 - name: invalid hostname override
+  since: "1.35"
   set: [[/spec/hostnameOverride, A_b], [/spec/hostNetwork, true], [/spec/setHostnameAsFQDN, true], [/spec/containers/0/ports, null]]
   expect:
   - "spec.hostnameOverride: Forbidden: may not be specified when setHostnameAsFQDN is true"
@@ -479,6 +485,7 @@ cases:
   - [/spec/initContainers/0/restartPolicy, Always]
   - [/spec/initContainers/0/restartPolicyRules, [{action: RestartAllContainers, exitCodes: {operator: In, values: [88]}}]]
 - name: invalid restart rules
+  since: "1.36"
   set:
   - [/spec/containers/0/restartPolicyRules, [{action: Restart}, {action: Stop, exitCodes: {operator: Like}}]]
   - [/spec/initContainers/0/restartPolicy, Always]

@@ -23,6 +23,7 @@ cases:
   set: [[/spec/selector, {}]]
   expect: ["spec.selector: Invalid value: {}: empty selector is invalid for deployment"]
 - name: counts that contradict each other
+  since: "1.35"
   update: [[/status, {replicas: 1, readyReplicas: 2, availableReplicas: 3, fullyLabeledReplicas: -1, terminatingReplicas: -1}]]
   subresource: status
   expect:

@@ -28,6 +28,7 @@ cases:
   - 'spec.devices[0].attributes[old].version: Invalid value: "1.2": must be a string compatible with semver.org spec 2.0.0'
   - 'spec.devices[0].attributes: Invalid value: "x-y": a valid C identifier must start...'
 - name: invalid request policy of a shared capacity
+  since: "1.36"
   set:
   - [/spec/devices/0/allowMultipleAllocations, true]
   - [/spec/devices/0/capacity, {memory: {value: 8Gi, requestPolicy: {default: 3Gi, validRange: {min: 1Gi, max: 9Gi, step: 4Gi}}}}]
@@ -35,9 +36,11 @@ cases:
   - 'spec.devices[0].capacity[memory].requestPolicy.validRange.max: Invalid value: "9Gi": max is larger than capacity value: 8Gi'
   - 'spec.devices[0].capacity[memory].requestPolicy.validRange.step: Invalid value: "3Gi": value is not a multiple of a given step (4Gi) from (1Gi)'
 - name: nodeName on a device without per-device node selection
+  since: "1.36"
   set: [[/spec/devices/0/nodeName, n1]]
   expect: ["spec.devices[0]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can only be set..."]
 - name: taints
+  since: "1.36"
   set: [[/spec/devices/0/taints, [{key: a}]]]
   expect: ["spec.devices[0].taints[0].effect: Required value"]
 - name: immutable fields
