@@ -13,5 +13,10 @@ provide_cargo_deny
 provide KUBECTL recent_kubectl
 tests/lint/run.sh
 cargo xtask verify
-if [ "${SKIP_E2E:-}" = 1 ]; then record_skip "all end-to-end tests: SKIP_E2E is set"; else tests/e2e/run.sh; fi
+if [ "${SKIP_E2E:-}" = 1 ]; then
+  record_skip "all end-to-end tests and the tutorial: SKIP_E2E is set"
+else
+  tests/e2e/run.sh
+  tests/docs/tutorial.sh
+fi
 report_success
