@@ -44,7 +44,7 @@ pub enum RotationKind {
 /// A request for a rotation: `leaves/ID`, `authorities/ID/SECONDS` or `sealing/ID/SECONDS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotationRequest {
-    /// What to rotate.
+    /// The kind of keys or certificates that the rotation replaces.
     pub kind: RotationKind,
     /// Distinguishes requests of the same kind.
     pub id: String,
