@@ -1,16 +1,18 @@
 //! Controller references: adopts objects that match a controller's selector, and releases those that no longer match.
 
 use crate::extracts::SelectorExtract;
+use crate::indexes::BY_SELECTED_LABEL;
 use k8s_openapi::Resource as Kind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::{Object, OwnerRef};
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Item, label_hash};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_json::json;
 use kybern_reconcile::def::{Key, Watch};
 use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, controller_reference};
 use kybern_reconcile::view::View;
+use smol_str::SmolStr;
 
 /// Returns the objects of kind `K` that `owner` (of kind `O`) controls and that match `selector`. Also returns a plan
 /// that adopts matching orphans and releases controlled objects that no longer match.
@@ -124,10 +126,18 @@ fn newly_adoptable(delta: &Delta) -> Option<&Item> {
 }
 
 /// Returns the keys of all objects of kind `O` in `object`'s namespace whose selector matches `object`'s labels.
+/// The watch of `O` must keep the index [`BY_SELECTED_LABEL`].
 pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> {
-    let selects_object =
-        |item: &Item| item.extract::<SelectorExtract>().is_some_and(|selector| selector.0.matches(&*object.metadata));
-    view.matching_keys::<O>(&object.metadata.namespace, &selects_object)
+    let (store, metadata) = (view.of::<O>(), &*object.metadata);
+    if store.is_empty() {
+        return Vec::new();
+    }
+    let hashes = metadata.labels.iter().map(|(key, value)| label_hash(key, value)).chain([SmolStr::default()]);
+    let candidates = hashes.flat_map(|hash| store.lookup(BY_SELECTED_LABEL, Some(&metadata.namespace), &hash));
+    let selects_object = |item: &&Item| item.extract::<SelectorExtract>().is_some_and(|s| s.0.matches(metadata));
+    let mut keys: Vec<Key> = candidates.filter(selects_object).map(Key::of).collect();
+    keys.sort();
+    keys
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 use super::{Item, NamespacedName};
 use imbl::OrdSet;
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
-use smol_str::SmolStr;
+use smol_str::{SmolStr, format_smolstr};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 /// EndpointSlices by the name of their Service.
 pub const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
@@ -13,6 +15,8 @@ pub const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 pub enum Index {
     /// The value of the label with this key.
     Label(&'static str),
+    /// The [`label_hash`] of each label. It speeds up [`Store::select`](super::Store::select).
+    AllLabels,
     /// Values that are computed from the object.
     Computed {
         /// Identifies the index among those of a store.
@@ -22,10 +26,17 @@ pub enum Index {
     },
 }
 
+/// Returns a short value that stands for a label in an index. Different labels may have the same one.
+pub fn label_hash(key: &str, value: &str) -> SmolStr {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    format_smolstr!("{:x}", HASHER.hash_one((key, value)))
+}
+
 impl Index {
     pub(super) fn values(self, item: &Item) -> Vec<SmolStr> {
         match self {
             Self::Label(key) => item.object.metadata.label(key).map(SmolStr::new).into_iter().collect(),
+            Self::AllLabels => item.object.metadata.labels.iter().map(|(key, value)| label_hash(key, value)).collect(),
             Self::Computed { values, .. } => values(item),
         }
     }
@@ -37,6 +48,7 @@ impl PartialEq for Index {
             (Self::Label(a), Self::Label(b)) | (Self::Computed { name: a, .. }, Self::Computed { name: b, .. }) => {
                 a == b
             }
+            (Self::AllLabels, Self::AllLabels) => true,
             _ => false,
         }
     }
@@ -57,6 +69,10 @@ impl BuiltIndex {
 
     /// Applies a change to the object called `name`.
     pub(super) fn update(&mut self, name: &NamespacedName, old: Option<&Item>, new: Option<&Item>) {
+        let labels = [old, new].map(|item| item.map(|item| &item.object.metadata.labels));
+        if self.index == Index::AllLabels && labels[0] == labels[1] {
+            return;
+        }
         let [old_values, new_values] = [old, new].map(|item| item.map(|i| self.index.values(i)).unwrap_or_default());
         if old_values == new_values {
             return;
@@ -99,6 +115,32 @@ mod tests {
 
     fn names(store: &Store, index: Index, namespace: Option<&str>, value: &str) -> Vec<String> {
         store.lookup(index, namespace, value).map(|item| item.object.metadata.key()).collect()
+    }
+
+    #[test]
+    fn a_selector_finds_the_same_objects_with_and_without_the_index() {
+        for is_indexed in [false, true] {
+            let mut store = Store::default();
+            if is_indexed {
+                store.add_index(Index::AllLabels);
+            }
+            for (namespace, name, app) in [("b", "p", "web"), ("a", "r", "web"), ("a", "q", "db"), ("a", "p", "db")] {
+                store.insert(item(namespace, name, json!({"all": "yes", "app": app})));
+            }
+            store.insert(item("a", "p", json!({"all": "yes", "app": "web", "canary": ""})));
+            for (selector, expected) in [
+                ("all=yes,app=web", vec!["p", "r"]),
+                ("app=db", vec!["q"]),
+                ("app=web,!canary", vec!["r"]),
+                ("app in (db,web)", vec!["p", "q", "r"]),
+                ("all=yes,app=none", vec![]),
+            ] {
+                let parsed = kybern_api::meta::selector::Selector::parse(selector).unwrap();
+                let names: Vec<_> =
+                    store.select("a", &parsed).iter().map(|i| i.object.metadata.name.as_str()).collect();
+                assert_eq!(names, expected, "{selector}");
+            }
+        }
     }
 
     #[test]

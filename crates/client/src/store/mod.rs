@@ -2,12 +2,13 @@
 
 mod index;
 
-pub use index::{Index, SLICES_BY_SERVICE};
+pub use index::{Index, SLICES_BY_SERVICE, label_hash};
 
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{OrdMap, OrdSet};
 use index::BuiltIndex;
+use kybern_api::meta::selector::Selector;
 use kybern_api::object::{Object, ObjectMeta};
 use smol_str::SmolStr;
 use std::any::Any;
@@ -215,6 +216,24 @@ impl Store {
             return Box::new(entries.map(|(_, item)| item).filter(move |item| index.values(item).contains(&value)));
         };
         Box::new(built.names(namespace, value).filter_map(move |name| self.items.get(name)))
+    }
+    /// Returns the objects in a namespace that match a selector, ordered by name. With [`Index::AllLabels`], this
+    /// visits only the objects that have the rarest of the labels that the selector requires.
+    pub fn select<'a>(&'a self, namespace: &str, selector: &Selector) -> Vec<&'a Item> {
+        let is_selected = |item: &&Item| selector.matches(&*item.object.metadata);
+        let index = self.indexes.iter().find(|built| built.index == Index::AllLabels);
+        let Some(index) = index.filter(|_| selector.required_labels().next().is_some()) else {
+            let entries = self.items.range(NamespacedName::new(namespace, "")..);
+            let entries = entries.take_while(|(name, _)| name.namespace == namespace);
+            return entries.map(|(_, item)| item).filter(is_selected).collect();
+        };
+        let names_with = |(key, value)| index.names(Some(namespace.into()), label_hash(key, value));
+        // The rarest label is the one whose names run out first.
+        let mut lists: Vec<_> = selector.required_labels().map(names_with).collect();
+        let mut turns = (0..lists.len()).cycle();
+        let rarest = turns.find(|i| lists[*i].next().is_none()).and_then(|i| selector.required_labels().nth(i));
+        let mut cursor = Cursor { items: &self.items, remaining_entries: None };
+        rarest.into_iter().flat_map(names_with).filter_map(|name| cursor.seek(name)).filter(is_selected).collect()
     }
 
     /// Builds an index if it does not exist yet. From then on, every change updates it.

@@ -1,6 +1,10 @@
 //! Extracts: small summaries of objects, with only the fields that controllers need. They are computed once per watch
 //! event, so that plans rarely have to decode whole objects.
 
+mod named_ports;
+
+pub(crate) use named_ports::{NamedPort, NamedPorts};
+
 use crate::controllers::{attach_detach, ingress, storage};
 use ipnet::IpNet;
 use jiff::Timestamp;
@@ -106,6 +110,8 @@ pub struct PodExtract {
     pub has_resource_claims: bool,
     /// Names of the pod's existing ResourceClaims, including the one for its extended resources.
     pub resource_claims: Box<[SmolStr]>,
+    /// The named ports of the containers, once a Service has needed them.
+    pub(crate) named_ports: NamedPorts,
     /// Additional data for pods of a Job.
     pub job: Option<Box<JobPodExtract>>,
 }
@@ -358,6 +364,7 @@ impl PodExtract {
                 .filter_map(|claim| claim.resource_claim_name)
                 .collect(),
             claims: volumes.iter().filter_map(|v| v.claim_name_for_pod(&object.metadata.name)).collect(),
+            named_ports: NamedPorts::default(),
             job,
             disruption_time,
         }

@@ -21,7 +21,7 @@ use crate::metrics::{CUSTOM_GROUP, EXTERNAL_GROUP, Metrics, MetricsClient};
 use history::ScalingHistory;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_json::json;
 use kybern_reconcile::Error;
@@ -54,7 +54,8 @@ impl Autoscaler {
 
     /// Returns the controller's definition.
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
-        let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
+        let mut watches =
+            vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>().indexed(Index::AllLabels)];
         let scalable_resources = kinds.scalable_resources().into_iter();
         watches.extend(scalable_resources.map(|resource| Watch::new(resource, Arc::new(keys_for_target))));
         let access = |group: &str, resource: &str, verbs: &'static [&'static str]| Access {

@@ -114,8 +114,7 @@ fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -
         builder.set_condition("ScalingActive", false, "InvalidSelector", text.into());
         return None;
     }
-    let pods = input.context.view.of::<Pod>().in_namespace(namespace);
-    let pods: Vec<&Item> = pods.filter(|p| selector.matches(&*p.object.metadata)).collect();
+    let pods = input.context.view.of::<Pod>().select(namespace, selector);
     let mut conflicts = conflicting_autoscalers(input.kinds, input.context.view, input.autoscaler, &pods);
     if conflicts.is_empty() {
         return Some(pods);

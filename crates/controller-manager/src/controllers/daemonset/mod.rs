@@ -12,6 +12,7 @@ mod status;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::{NodeExtract, SelectorExtract};
+use crate::indexes::BY_SELECTED_LABEL;
 use crate::int_or_percent::{Rounding, scaled_value};
 use crate::owned_pods::{OwnedPod, next_available_time};
 use crate::revisions::{self, HistoryState, RevisionHistory, RevisionedSet};
@@ -40,7 +41,7 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "daemon-set-controller",
         watches: vec![
-            Watch::primary::<DaemonSet>(),
+            Watch::primary::<DaemonSet>().indexed(BY_SELECTED_LABEL),
             watch_claimed::<Pod, DaemonSet>(),
             watch_revisions(),
             Watch::mapped::<Node>(keys_for_node),

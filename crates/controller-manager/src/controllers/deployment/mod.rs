@@ -15,6 +15,7 @@ mod status;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::SelectorExtract;
+use crate::indexes::BY_SELECTED_LABEL;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use kybern_reconcile::Error;
@@ -29,7 +30,7 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "deployment-controller",
         watches: vec![
-            Watch::primary::<Deployment>(),
+            Watch::primary::<Deployment>().indexed(BY_SELECTED_LABEL),
             watch_claimed::<ReplicaSet, Deployment>(),
             Watch::mapped::<Pod>(keys_for_pod),
         ],

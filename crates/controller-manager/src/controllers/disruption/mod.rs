@@ -10,10 +10,11 @@ mod status;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::{PodExtract, SelectorExtract};
+use crate::indexes::BY_SELECTED_LABEL;
 use crate::kinds::ServedKinds;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::Plan;
@@ -29,7 +30,10 @@ const POD_KEY_KIND: &str = "pod";
 
 /// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
-    let mut watches = vec![Watch::primary::<PodDisruptionBudget>(), Watch::mapped::<Pod>(keys_for_pod)];
+    let mut watches = vec![
+        Watch::primary::<PodDisruptionBudget>().indexed(BY_SELECTED_LABEL),
+        Watch::mapped::<Pod>(keys_for_pod).indexed(Index::AllLabels),
+    ];
     let scalable = kinds.scalable_resources().into_iter();
     watches.extend(scalable.map(|resource| Watch::new(resource, Arc::new(keys_for_scale))));
     let kinds = kinds.clone();
@@ -94,7 +98,6 @@ fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Pla
     let Some(item) = found.filter(|i| i.object.metadata.deletion_timestamp.is_none()) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let budget: PodDisruptionBudget = decode(item)?;
-    let pods = context.view.of::<Pod>().in_namespace(&key.namespace);
-    let pods: Vec<&Item> = pods.filter(|p| selector.matches(&*p.object.metadata)).collect();
+    let pods = context.view.of::<Pod>().select(&key.namespace, selector);
     status::update_status(kinds, context, item, &budget, &pods, selector)
 }

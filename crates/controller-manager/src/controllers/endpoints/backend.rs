@@ -1,12 +1,11 @@
 //! Finds the pods behind a Service, from which both its EndpointSlices and its Endpoints are built.
 
-use crate::extracts::{PodExtract, SelectorExtract};
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodSpec, Service, ServicePort};
+use crate::extracts::{NamedPort, PodExtract, SelectorExtract};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kybern_client::store::Item;
 use kybern_reconcile::Error;
-use kybern_reconcile::view::{View, decode};
-use serde::Deserialize;
+use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 
 /// A port of a backend.
@@ -49,13 +48,13 @@ pub(super) fn backends(view: &View, item: &Item, service: &Service) -> Result<Ve
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Vec::new()) };
     let ports = service.spec.as_ref().and_then(|s| s.ports.clone()).unwrap_or_default();
     let has_named_ports = ports.iter().any(|p| matches!(p.target_port, Some(IntOrString::String(_))));
-    let pods = view.of::<Pod>().in_namespace(&item.object.metadata.namespace);
-    pods.filter(|p| selector.matches(&*p.object.metadata))
+    let pods = view.of::<Pod>().select(&item.object.metadata.namespace, selector);
+    pods.into_iter()
         .filter_map(|p| p.extract::<PodExtract>().map(|extract| (p, extract)))
         .filter(|(_, extract)| !extract.phase.is_terminal() && !extract.ips.is_empty())
         .map(|(pod, extract)| {
-            let spec = if has_named_ports { Some(pod_spec(pod)?) } else { None };
-            Ok(backend(pod, extract, &item.object.metadata.name, resolve_ports(&ports, spec.as_ref())))
+            let named_ports = if has_named_ports { extract.named_ports.get_or_read(pod)? } else { &[] };
+            Ok(backend(pod, extract, &item.object.metadata.name, resolve_ports(&ports, named_ports)))
         })
         .collect()
 }
@@ -84,22 +83,16 @@ fn backend(pod: &Item, extract: &PodExtract, service_name: &str, ports: Vec<Port
     }
 }
 
-fn pod_spec(pod: &Item) -> Result<PodSpec, Error> {
-    #[derive(Deserialize)]
-    struct PodView {
-        spec: PodSpec,
-    }
-    decode::<PodView>(pod).map(|p| p.spec)
-}
-
-/// Resolves the Service's target ports for the pod with `spec`. Omits named ports that the pod does not have.
-fn resolve_ports(ports: &[ServicePort], spec: Option<&PodSpec>) -> Vec<Port> {
+/// Resolves the Service's target ports for a pod. Omits named ports that the pod does not have.
+fn resolve_ports(ports: &[ServicePort], named_ports: &[NamedPort]) -> Vec<Port> {
     let resolve = |service_port: &ServicePort| {
         let protocol = service_port.protocol.clone().unwrap_or_else(|| "TCP".into());
         let number = match &service_port.target_port {
             None => service_port.port,
             Some(IntOrString::Int(n)) => *n,
-            Some(IntOrString::String(name)) => named_port(spec?, name, &protocol)?,
+            Some(IntOrString::String(name)) => {
+                named_ports.iter().find(|p| p.name == *name && p.protocol == protocol)?.container_port
+            }
         };
         Some(Port {
             name: service_port.name.clone().unwrap_or_default(),
@@ -111,11 +104,4 @@ fn resolve_ports(ports: &[ServicePort], spec: Option<&PodSpec>) -> Vec<Port> {
     let mut resolved: Vec<Port> = ports.iter().filter_map(resolve).collect();
     resolved.sort();
     resolved
-}
-
-fn named_port(spec: &PodSpec, name: &str, protocol: &str) -> Option<i32> {
-    let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let mut ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
-    let port = ports.find(|p| p.name.as_deref() == Some(name) && p.protocol.as_deref().unwrap_or("TCP") == protocol);
-    port.map(|p| p.container_port)
 }

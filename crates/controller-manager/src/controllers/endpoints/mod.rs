@@ -12,10 +12,10 @@ mod trigger_time;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::PodExtract;
-use crate::indexes::PODS_BY_NODE;
+use crate::indexes::{BY_SELECTED_LABEL, PODS_BY_NODE};
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
+use kybern_client::store::{Delta, Index, Item, SLICES_BY_SERVICE};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
@@ -34,8 +34,8 @@ pub(crate) fn slice_controller() -> ControllerDef {
     ControllerDef {
         name: "endpointslice-controller",
         watches: vec![
-            Watch::primary::<Service>().indexed(TOPOLOGY_AWARE_SERVICES),
-            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
+            Watch::primary::<Service>().indexed(TOPOLOGY_AWARE_SERVICES).indexed(BY_SELECTED_LABEL),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).indexed(Index::AllLabels),
             Watch::mapped::<EndpointSlice>(keys_for_slice),
             Watch::mapped::<Node>(move |delta, view| {
                 [keys_for_node(delta, view), watch_topology.keys_for_node(delta, view)].concat()
@@ -56,8 +56,8 @@ pub(crate) fn endpoints_controller() -> ControllerDef {
     ControllerDef {
         name: "endpoint-controller",
         watches: vec![
-            Watch::mapped::<Service>(legacy::keys_for_service),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Service>(legacy::keys_for_service).indexed(BY_SELECTED_LABEL),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(Index::AllLabels),
             Watch::primary::<Endpoints>(),
         ],
         writes: vec![Access::to::<Endpoints>(&["create", "update", "patch", "delete"])],
@@ -94,9 +94,11 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     {
         return Vec::new();
     }
+    // A pod without an address is no endpoint.
     let mut keys: Vec<Key> = [&delta.old, &delta.new]
         .into_iter()
         .flatten()
+        .filter(|i| i.extract::<PodExtract>().is_some_and(|pod| !pod.ips.is_empty()))
         .flat_map(|i| keys_selecting::<Service>(view, &i.object))
         .collect();
     keys.sort();

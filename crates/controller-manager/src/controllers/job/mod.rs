@@ -16,6 +16,7 @@ pub(crate) mod ttl;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::SelectorExtract;
+use crate::indexes::BY_SELECTED_LABEL;
 use history::PodResults;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -33,7 +34,7 @@ use sync::JobSync;
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "job-controller",
-        watches: vec![Watch::mapped::<Job>(keys_for_job), watch_pods()],
+        watches: vec![Watch::mapped::<Job>(keys_for_job).indexed(BY_SELECTED_LABEL), watch_pods()],
         writes: vec![
             Access::to::<Job>(&["patch", "update"]),
             Access::subresource::<Job>("status", &["patch", "update"]),

@@ -8,6 +8,7 @@ mod status;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::{Phase, PodExtract, SelectorExtract};
+use crate::indexes::BY_SELECTED_LABEL;
 use crate::owned_pods::{OwnedPod, next_available_time};
 use crate::pod_template::{create_events, delete_events, pod_from_template};
 use k8s_openapi::Resource as Kind;
@@ -43,7 +44,7 @@ pub(crate) fn replication_controller_def() -> ControllerDef {
 fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
     ControllerDef {
         name,
-        watches: vec![Watch::primary::<K>(), pod_watch::<K>()],
+        watches: vec![Watch::primary::<K>().indexed(BY_SELECTED_LABEL), pod_watch::<K>()],
         writes: vec![
             Access::to::<K>(&["update", "patch"]),
             Access::subresource::<K>("status", &["update", "patch"]),

@@ -12,6 +12,7 @@ mod status;
 
 use crate::controller_refs::{claim_matching, watch_claimed};
 use crate::extracts::SelectorExtract;
+use crate::indexes::BY_SELECTED_LABEL;
 use crate::owned_pods::{OwnedPod, next_available_time};
 use crate::revisions::{self, HistoryState, RevisionHistory, RevisionedSet};
 use claims::ClaimManager;
@@ -32,7 +33,7 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "statefulset-controller",
         watches: vec![
-            Watch::primary::<StatefulSet>(),
+            Watch::primary::<StatefulSet>().indexed(BY_SELECTED_LABEL),
             pod_watch(),
             // Changes to revisions do not requeue their StatefulSet.
             Watch::read_only::<ControllerRevision>(),
