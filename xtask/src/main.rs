@@ -59,16 +59,16 @@ enum Task {
         /// Duration of each load test in seconds
         #[arg(long, default_value_t = 5)]
         seconds: u64,
-        /// Number of simulated nodes for `scale`
+        /// Number of simulated nodes for `scale` and `control-plane`
         #[arg(long, default_value_t = 1_000)]
         nodes: usize,
         /// Number of pods that are already running when `scale` starts to measure
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
-        /// Path of kube-apiserver for `versus`
+        /// Path of kube-apiserver for `versus` and `control-plane`
         #[arg(long, value_name = "PATH")]
         kube_apiserver: Option<PathBuf>,
-        /// Path of etcd for `versus` [default: Debian's]
+        /// Path of etcd for `versus` and `control-plane` [default: Debian's]
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
     },
@@ -80,6 +80,9 @@ enum Task {
         name: String,
         #[command(flatten)]
         options: soak::SoakOptions,
+        /// Kybern program for `scale`, such as an earlier release [default: the one that cargo has built]
+        #[arg(long, value_name = "PATH")]
+        program: Option<PathBuf>,
     },
     /// Generate kybern-api's schema table from an OpenAPI v2 document
     Schema {
@@ -108,6 +111,9 @@ fn main() -> anyhow::Result<()> {
             bench::set_program(program)?;
         }
     }
+    if matches!(&task, Task::Soak { name, .. } if name == "scale") {
+        programs::restart_optimized()?;
+    }
     match task {
         Task::Verify { no_tests } => verify::run(!no_tests),
         Task::Fix => verify::fix(),
@@ -132,9 +138,18 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::Versus, kube_apiserver, etcd, seconds, .. } => {
             bench::versus(kube_apiserver, etcd, seconds)
         }
+        Task::Bench { case: bench::Case::ControlPlane, kube_apiserver, etcd, nodes, .. } => {
+            bench::control_plane(kube_apiserver, etcd, nodes)
+        }
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
         Task::Compare(args) => compare::run(args),
-        Task::Soak { name, options } => soak::run(&name, options),
+        Task::Soak { name, options, program } => {
+            if let Some(program) = program {
+                anyhow::ensure!(name == "scale", "--program: only the test `scale` can run another program");
+                bench::set_program(&program)?;
+            }
+            soak::run(&name, options)
+        }
         Task::Schema { openapi, out } => schema::generate(&openapi, &out),
         Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),
     }

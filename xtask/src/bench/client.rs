@@ -1,6 +1,7 @@
 //! A plain HTTPS client: one keep-alive connection per client, with the certificates from the kubeconfig.
 
 use super::cluster::Cluster;
+use super::pods::PROTOBUF;
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::{Bytes, BytesMut};
@@ -27,12 +28,15 @@ pub(crate) struct ApiClient {
     tls: Arc<rustls::ClientConfig>,
     servers: Vec<String>,
     port: u16,
+    /// The `Authorization` header, for a client without a certificate.
+    authorization: Option<String>,
 }
 
 /// A connection to one server.
 pub(crate) struct Connection {
     sender: Sender,
     host: String,
+    authorization: Option<String>,
 }
 
 enum Sender {
@@ -43,7 +47,7 @@ enum Sender {
 impl ApiClient {
     /// Returns a client for a server on the loopback address.
     pub(super) fn for_local_server(tls: rustls::ClientConfig, port: u16) -> Self {
-        Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port }
+        Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port, authorization: None }
     }
 
     /// Creates a client for the server on a loopback port, with the certificates in a kubeconfig.
@@ -59,6 +63,15 @@ impl ApiClient {
     /// Returns a client for the same servers that uses the credentials from another kubeconfig.
     pub(crate) fn as_user(&self, kubeconfig: &Path) -> Result<Self> {
         Self::from_kubeconfig(kubeconfig, self.servers.clone())
+    }
+
+    /// Returns a client for the same servers that authenticates with a bearer token.
+    pub(super) fn with_token(&self, token: &str) -> Self {
+        let mut tls = (*self.tls).clone();
+        tls.client_auth_cert_resolver = Arc::new(NoCertificate);
+        // A resumed session would keep the certificate's identity.
+        tls.resumption = rustls::client::Resumption::disabled();
+        Self { tls: Arc::new(tls), authorization: Some(format!("Bearer {token}")), ..self.clone() }
     }
 
     fn from_kubeconfig(kubeconfig: &Path, servers: Vec<String>) -> Result<Self> {
@@ -77,7 +90,7 @@ impl ApiClient {
         let certificate = decode_field("client-certificate-data")?;
         let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<_>, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(&decode_field("client-key-data")?)?;
-        Ok(Self { tls: Arc::new(tls_config(roots, chain, key)?), servers, port: 6443 })
+        Ok(Self { tls: Arc::new(tls_config(roots, chain, key)?), servers, port: 6443, authorization: None })
     }
 
     /// Returns the client's TLS configuration with `protocol` as the ALPN protocol, such as `h2` for the etcd API.
@@ -94,7 +107,8 @@ impl ApiClient {
 
     /// Opens a connection to server number `i`, modulo the number of servers.
     pub(crate) async fn connect(&self, i: usize) -> Result<Connection> {
-        Connection::open(self.tls.clone(), &self.servers[i % self.servers.len()], self.port).await
+        let connection = Connection::open(self.tls.clone(), &self.servers[i % self.servers.len()], self.port).await?;
+        Ok(Connection { authorization: self.authorization.clone(), ..connection })
     }
 
     /// Like `connect`, but returns the TLS stream, whose keys the caller can extract.
@@ -104,6 +118,19 @@ impl ApiClient {
         let stream = TcpStream::connect((host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         Ok(TlsConnector::from(Arc::new(tls)).connect(ServerName::try_from(host.clone())?, stream).await?)
+    }
+}
+
+#[derive(Debug)]
+struct NoCertificate;
+
+impl rustls::client::ResolvesClientCert for NoCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
     }
 }
 
@@ -137,7 +164,7 @@ impl Connection {
             tokio::spawn(connection);
             Sender::Http1(sender)
         };
-        Ok(Self { sender, host: host.to_owned() })
+        Ok(Self { sender, host: host.to_owned(), authorization: None })
     }
 
     /// Returns true if the server has closed the connection.
@@ -177,6 +204,10 @@ impl Connection {
     /// Sends a request and returns the response's body as a stream. `media_type` is as for `call`. If it is empty, the
     /// header is omitted.
     pub(crate) async fn send(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Incoming> {
+        if media_type == PROTOBUF {
+            let headers = [("accept", PROTOBUF), ("content-type", PROTOBUF)];
+            return self.send_with_headers(method, path, &headers, body).await;
+        }
         let header = [(if method == "GET" { "accept" } else { "content-type" }, media_type)];
         self.send_with_headers(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
     }
@@ -221,6 +252,9 @@ impl Connection {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+        if let Some(authorization) = &self.authorization {
+            request = request.header("authorization", authorization);
+        }
         Ok(match &mut self.sender {
             Sender::Http1(sender) => {
                 sender.ready().await?;
@@ -245,7 +279,12 @@ pub(crate) struct Watch {
 impl Watch {
     /// Opens a watch. `path` must contain `watch=1`.
     pub(crate) async fn open(api: &ApiClient, path: &str) -> Result<Self> {
-        let mut connection = api.connect(0).await?;
+        Self::open_on(api, 0, path).await
+    }
+
+    /// Opens a watch on server number `server`, modulo the number of servers.
+    pub(crate) async fn open_on(api: &ApiClient, server: usize, path: &str) -> Result<Self> {
+        let mut connection = api.connect(server).await?;
         let body = connection.send("GET", path, "", Bytes::new()).await?;
         Ok(Self { _connection: connection, body, buffer: BytesMut::new() })
     }

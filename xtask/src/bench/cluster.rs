@@ -138,14 +138,28 @@ impl Cluster {
 
     /// Starts simulated ("hollow") nodes in addition to the real ones, and waits until they are registered.
     pub(crate) fn start_hollow_nodes(&self, nodes: usize) -> Result<HollowNodes> {
-        let mut child = Command::new(&self.program)
+        HollowNodes::start_program(&self.program, &self.kubeconfig, nodes)
+    }
+}
+
+/// The process that simulates the hollow nodes. It is stopped when this value is dropped.
+pub(crate) struct HollowNodes(Child);
+
+impl HollowNodes {
+    /// Starts nodes in any cluster, and waits until they are registered.
+    pub(super) fn start(kubeconfig: &Path, nodes: usize) -> Result<Self> {
+        Self::start_program(&program()?, kubeconfig, nodes)
+    }
+
+    fn start_program(program: &Path, kubeconfig: &Path, nodes: usize) -> Result<Self> {
+        let mut child = Command::new(program)
             .args(["bench", "hollow", "--nodes", &nodes.to_string()])
-            .env("KUBECONFIG", &self.kubeconfig)
+            .env("KUBECONFIG", kubeconfig)
             .stdout(Stdio::piped())
             .spawn()
             .context("kybern bench hollow")?;
         let stdout = child.stdout.take().context("the output of kybern bench hollow")?;
-        let hollow_nodes = HollowNodes(child);
+        let hollow_nodes = Self(child);
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
         if line.is_empty() {
@@ -154,12 +168,7 @@ impl Cluster {
         print!("{line}");
         Ok(hollow_nodes)
     }
-}
 
-/// The process that simulates the hollow nodes. It is stopped when this value is dropped.
-pub(crate) struct HollowNodes(Child);
-
-impl HollowNodes {
     /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.0.id()

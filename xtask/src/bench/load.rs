@@ -4,7 +4,8 @@
 use super::client::{ApiClient, Watch};
 use super::cluster::Cluster;
 use super::etcd::{self, MachineSpeed};
-use super::{RUNS, lists, median_of, print_row, process, watches};
+use super::pods::PROTOBUF;
+use super::{RUNS, lists, median_of, pods, print_row, process, watches};
 use anyhow::Result;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -25,7 +26,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     create_namespaces(api).await?;
     let created_count = Arc::new(AtomicUsize::new(0));
     let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &created_count).await?;
-    creates.print("pod creates (2.9 KB, 64 clients)", &MachineSpeed::target_rate(speed.writes, 5_100));
+    creates.print("pod creates (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_100));
     gets.print("pod gets (64 clients)", &MachineSpeed::target_rate(speed.reads, 16_400));
     patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_900));
     measure_applies(cluster, api).await?;
@@ -115,7 +116,7 @@ pub(super) async fn measure_pods(
     let counter = created_count.clone();
     let create = move |_: usize| {
         let i = counter.fetch_add(1, Ordering::Relaxed);
-        ("POST", PODS_PATH.to_owned(), "application/json", pod(i))
+        ("POST", PODS_PATH.to_owned(), "application/json", pods::json(i, ""))
     };
     let creates = load.run(pids, api, create).await?;
     let pod_count = created_count.load(Ordering::Relaxed).max(1);
@@ -128,6 +129,28 @@ pub(super) async fn measure_pods(
         ("PATCH", format!("{PODS_PATH}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
     };
     Ok([creates, gets, load.run(pids, api, patch).await?])
+}
+
+/// Measures server-side applies of whole pods with a changed annotation, then creates and gets with protobuf.
+pub(super) async fn measure_applies_and_protobuf(
+    pids: &[u32],
+    api: &ApiClient,
+    duration: Duration,
+    created_count: &Arc<AtomicUsize>,
+) -> Result<[LoadResult; 3]> {
+    let load = LoadTest { clients: CLIENTS, duration };
+    let pod_count = created_count.load(Ordering::Relaxed).max(1);
+    let apply = move |i: usize| {
+        let path = format!("{PODS_PATH}/p{}?fieldManager=bench&force=true", i % pod_count);
+        ("PATCH", path, "application/apply-patch+yaml", pods::json(i % pod_count, &format!("{pod_count}-{i}")))
+    };
+    let applies = load.run(pids, api, apply).await?;
+    let counter = created_count.clone();
+    let create =
+        move |_| ("POST", PODS_PATH.to_owned(), PROTOBUF, pods::protobuf(counter.fetch_add(1, Ordering::Relaxed)));
+    let creates = load.run(pids, api, create).await?;
+    let get = move |i: usize| ("GET", format!("{PODS_PATH}/p{}", i % pod_count), PROTOBUF, Bytes::new());
+    Ok([applies, creates, load.run(pids, api, get).await?])
 }
 
 /// Measures server-side applies to an object with a hundred fields, one of which changes each time. They are measured
@@ -243,7 +266,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created_count: &Arc<Atomi
                     created_count.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
                 }
-                connection.call("POST", PODS_PATH, "application/json", pod(i)).await?;
+                connection.call("POST", PODS_PATH, "application/json", pods::json(i, "")).await?;
             }
         })
     });
@@ -251,18 +274,4 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created_count: &Arc<Atomi
         result?;
     }
     Ok(())
-}
-
-/// Returns a pod that takes up about 2.9 KB once stored. It stays unscheduled, because its scheduler does not exist.
-fn pod(i: usize) -> Bytes {
-    let env: Vec<String> =
-        (0..12).map(|e| format!(r#"{{"name":"VARIABLE_{e}","value":"value-of-variable-{e}"}}"#)).collect();
-    format!(
-        r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"p{i}","labels":{{"app":"bench","tier":"load","index":"{i}"}},"annotations":{{"note":"{note}"}}}},
-"spec":{{"schedulerName":"none","automountServiceAccountToken":false,"containers":[{{"name":"main","image":"kybern.local/web:1","args":["--flag-one=1","--flag-two=2"],
-"ports":[{{"containerPort":8080,"name":"http"}}],"env":[{env}],"resources":{{"requests":{{"cpu":"10m","memory":"16Mi"}},"limits":{{"memory":"64Mi"}}}}}}]}}}}"#,
-        note = "n".repeat(300),
-        env = env.join(",")
-    )
-    .into()
 }

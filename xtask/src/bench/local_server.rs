@@ -64,6 +64,29 @@ impl LocalServer {
         Ok(Self { processes, api })
     }
 
+    /// Starts kube-controller-manager and kube-scheduler from the directory of `kube_apiserver`, without their rate
+    /// limits. Returns the path of their kubeconfig.
+    pub(super) fn start_controllers(&mut self, kube_apiserver: &Path) -> Result<PathBuf> {
+        let [certificate, key, kubeconfig] =
+            ["tls.crt", "tls.key", "kubeconfig"].map(|f| self.processes.directory.join(f));
+        let server = format!("https://127.0.0.1:{}", self.processes.port);
+        let config = serde_json::json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
+            "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
+            "clusters": [{"name": "bench", "cluster": {"server": server, "certificate-authority": certificate}}],
+            "users": [{"name": "bench", "user": {"client-certificate": certificate, "client-key": key}}],
+        });
+        std::fs::write(&kubeconfig, config.to_string())?;
+        let fixed_flags =
+            ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=100000", "--kube-api-burst=100000"];
+        let mut flags = fixed_flags.map(str::to_owned).to_vec();
+        flags.push(format!("--kubeconfig={}", kubeconfig.display()));
+        for program in ["kube-controller-manager", "kube-scheduler"] {
+            self.processes.spawn(&kube_apiserver.with_file_name(program), &flags)?;
+        }
+        Ok(kubeconfig)
+    }
+
     /// Returns the process IDs.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.processes.children.iter().map(Child::id).collect()
@@ -84,6 +107,8 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
 struct Processes {
     children: Vec<Child>,
     directory: PathBuf,
+    /// The port of the API.
+    port: u16,
 }
 
 impl Processes {
@@ -91,7 +116,7 @@ impl Processes {
         let directory = parent.join(format!("kybern-xtask-{}-{port}", std::process::id()));
         std::fs::create_dir_all(parent)?;
         DirBuilder::new().mode(0o700).create(&directory)?;
-        Ok(Self { children: Vec::new(), directory })
+        Ok(Self { children: Vec::new(), directory, port })
     }
 
     fn spawn(&mut self, program: &Path, flags: &[String]) -> Result<()> {

@@ -2,7 +2,8 @@
 //! There are no assertions: compare each result with the target or baseline that is printed next to it.
 
 pub(crate) mod client;
-mod cluster;
+pub(crate) mod cluster;
+mod control_plane;
 mod etcd;
 mod event_counter;
 mod extend;
@@ -11,9 +12,11 @@ mod lists;
 mod load;
 pub(crate) mod local_server;
 mod machine_limits;
+pub(crate) mod memory_cgroup;
 mod network;
 mod node;
 mod overload;
+mod pods;
 pub(crate) mod process;
 mod rollout;
 mod scale;
@@ -23,6 +26,7 @@ mod training;
 mod versus;
 mod volumes;
 mod watches;
+pub(crate) mod workload;
 
 use crate::csi_driver;
 use anyhow::{Context, Result};
@@ -82,11 +86,13 @@ pub enum Case {
     Store,
     /// Requests, lists, watches and memory, compared with kube-apiserver and etcd
     Versus,
+    /// Pods from their Deployment to their endpoint, compared with the whole control plane of Kubernetes
+    ControlPlane,
     /// The workload that `cargo xtask optimize --pgo` trains on: a short run of most of the other cases
     Training,
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime> {
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
@@ -256,7 +262,26 @@ pub fn store(seconds: u64) -> Result<()> {
 /// # Errors
 /// Fails if one of the programs cannot be started, or a request is rejected.
 pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u64) -> Result<()> {
+    let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
+    runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
+}
+
+/// Compares three servers with the control plane of Kubernetes, on simulated nodes with 30 pods each.
+///
+/// # Errors
+/// Fails if one of the programs cannot be started, or a request is rejected.
+pub fn control_plane(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, nodes: usize) -> Result<()> {
+    let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
+    runtime()?.block_on(control_plane::run(&kube_apiserver, &etcd, nodes))
+}
+
+/// Returns the paths of kube-apiserver and etcd, and prints their versions.
+fn peer_programs(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>) -> Result<(PathBuf, PathBuf)> {
     let kube_apiserver = kube_apiserver.context("the path of kube-apiserver is missing: add --kube-apiserver PATH")?;
     let etcd = etcd.map_or_else(etcd::program_path, Ok)?;
-    runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
+    for program in [&kube_apiserver, &etcd] {
+        let version = crate::programs::command_stdout(std::process::Command::new(program).arg("--version"))?;
+        println!("{}", version.lines().next().unwrap_or_default());
+    }
+    Ok((kube_apiserver, etcd))
 }

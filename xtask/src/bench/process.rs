@@ -1,6 +1,7 @@
 //! Reads the memory and CPU usage of the cluster's processes.
 
 use super::cluster::Cluster;
+use super::memory_cgroup::MemoryCgroup;
 use super::{median, print_row};
 use anyhow::{Context, Result};
 use nix::time::ClockId;
@@ -108,6 +109,15 @@ pub(crate) fn print_memory(cluster: &Cluster, when: &str) -> Result<()> {
     Ok(())
 }
 
+/// Prints the anonymous memory of each process, and all that the kernel charges to their cgroup.
+pub(crate) fn print_charged_memory(label: &str, pids: &[u32], cgroup: &MemoryCgroup) -> Result<()> {
+    let anonymous_mb = |pid: &u32| Ok(format!("{:.0}", anonymous_bytes(*pid)? / f64::from(1 << 20)));
+    let sizes = pids.iter().map(anonymous_mb).collect::<Result<Vec<_>>>()?;
+    let total = format!("anonymous; {:.0} MB in the cgroup, with the page cache", cgroup.total_mb()?);
+    print_row(label, format!("{} MB", sizes.join(" + ")), &total);
+    Ok(())
+}
+
 /// Prints the resident memory of one process.
 pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
     print_row(&format!("memory of {label}"), format!("{:.1} MB", rss_mb(pid)), target);
@@ -115,9 +125,7 @@ pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
 
 /// Prints the memory, CPU usage and disk writes of every server and node while the cluster is idle.
 pub(crate) fn print_idle_usage(cluster: &Cluster, period: IdlePeriod) -> Result<()> {
-    print_idle_usage_of(cluster, period, |host| {
-        Some(if host.starts_with("server") { "<= 30 MB, <= 0.3 %, < 50 MB/day" } else { "<= 20 MB" })
-    })
+    print_idle_usage_of(cluster, period, |_| Some(""))
 }
 
 /// Prints the median memory, CPU usage and disk writes of some idle servers and nodes. `target` maps a host's name to
@@ -143,8 +151,13 @@ pub(crate) fn print_idle_usage_of(
         let mb_per_day = (written_kb(*pid) - written_before) / 1000.0 / period.length.as_secs_f64() * SECONDS_PER_DAY;
         if let Some(target) = target(host) {
             let peak_mb = samples.iter().copied().fold(0.0, f64::max);
+            let anonymous_mb = anonymous_bytes(*pid)? / f64::from(1 << 20);
             let usage = format!("{:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day", median(samples));
-            print_row(&format!("idle {host}"), usage, &format!("{target}   at most {peak_mb:.1} MB"));
+            print_row(
+                &format!("idle {host}"),
+                usage,
+                &format!("{target}   at most {peak_mb:.1} MB, {anonymous_mb:.1} MB anonymous"),
+            );
         }
     }
     Ok(())

@@ -91,7 +91,7 @@ fn to_bytes(body: &Value) -> Bytes {
 }
 
 /// Waits until `count` nodes are Ready and schedulable.
-async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
+pub(super) async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
     let start_time = Instant::now();
     let mut watch = Watch::open(api, "/api/v1/nodes?watch=1").await?;
     let mut ready_nodes = std::collections::HashSet::new();
@@ -163,7 +163,7 @@ async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
 }
 
 /// Patches a ConfigMap twenty times per second until `is_done` is set. Returns the duration of each request.
-async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
+pub(super) async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
     let mut connection = api.connect(2).await?;
     let config_maps_path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
@@ -181,7 +181,7 @@ async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<
     Ok(times)
 }
 
-fn format_quantiles(times: &[Duration]) -> String {
+pub(super) fn format_quantiles(times: &[Duration]) -> String {
     let mut times = times.to_vec();
     times.sort_unstable();
     let ms = |q: f64| times.get((times.len() as f64 * q) as usize).map_or(0.0, |d| d.as_secs_f64() * 1e3);

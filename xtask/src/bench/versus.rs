@@ -5,9 +5,12 @@ use super::client::ApiClient;
 use super::cluster::Cluster;
 use super::load::{self, LISTED_PODS, LoadResult, LoadTest, PODS_PATH};
 use super::local_server::LocalServer;
+use super::memory_cgroup::MemoryCgroup;
+use super::pods::PROTOBUF;
 use super::{RUNS, median_of, print_row, process, watches};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bytes::Bytes;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -18,37 +21,34 @@ const LIST_CLIENTS: usize = 4;
 const WARM_UP_TIME: Duration = Duration::from_secs(20);
 
 /// One of the two systems that are compared: Kybern, or kube-apiserver with etcd.
-struct System {
+struct System<'a> {
     name: &'static str,
     api: ApiClient,
     pids: Vec<u32>,
+    cgroup: &'a MemoryCgroup,
     /// Number of pods that were created.
     pod_count: Arc<AtomicUsize>,
 }
 
 /// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
 pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
-    let cluster = Cluster::create(3, 0)?;
+    let (kybern_cgroup, kubernetes_cgroup) = (MemoryCgroup::create("kybern")?, MemoryCgroup::create("kubernetes")?);
+    let cluster = kybern_cgroup.start_inside(async { Cluster::create(3, 0) }).await?;
     let start_time = Instant::now();
     // The data is on the same disk as that of the dev cluster.
-    let kubernetes = LocalServer::kubernetes(kube_apiserver, etcd, Path::new("/var/lib/kybern"), &[]).await?;
+    let kubernetes = LocalServer::kubernetes(kube_apiserver, etcd, Path::new("/var/lib/kybern"), &[]);
+    let kubernetes = kubernetes_cgroup.start_inside(kubernetes).await?;
     print_row(
         "kube-apiserver and etcd ready from empty disk",
         format!("{:.1} s", start_time.elapsed().as_secs_f64()),
         "",
     );
-    let system = |name, api, pids| System { name, api, pids, pod_count: Arc::default() };
     let systems = [
-        system("the servers", ApiClient::from_cluster(&cluster)?, cluster.server_pids()?),
-        system("etcd and kube-apiserver", kubernetes.api.clone(), kubernetes.pids()),
+        System::new("the servers", &ApiClient::from_cluster(&cluster)?, cluster.server_pids()?, &kybern_cgroup).await?,
+        System::new("etcd and kube-apiserver", &kubernetes.api, kubernetes.pids(), &kubernetes_cgroup).await?,
     ];
     tokio::time::sleep(WARM_UP_TIME).await;
-    print_memory(&systems, "idle");
-    for system in &systems {
-        load::create_namespace(&system.api, "bench").await?;
-        load::create_namespace(&system.api, "bench-watch").await?;
-    }
-    create_service_account(&kubernetes.api).await?;
+    print_memory(&systems, "idle")?;
     for system in &systems {
         load::create_pods_up_to(&system.api, &system.pod_count, LISTED_PODS).await?;
     }
@@ -57,29 +57,57 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
     compare_watches(&systems).await?;
     // Measure memory now, while both systems have the same number of pods. In the next step, the faster system creates
     // more pods than the slower one.
-    print_memory(&systems, "after lists and watches");
+    print_memory(&systems, "after lists and watches")?;
     compare_requests(&systems, duration).await
 }
 
-/// Creates the `default` service account, without which admission rejects pods. It is missing because kube-apiserver
-/// runs here without the controller that normally creates it.
-async fn create_service_account(api: &ApiClient) -> Result<()> {
-    let body = r#"{"apiVersion":"v1","kind":"ServiceAccount","metadata":{"name":"default"}}"#;
-    let path = "/api/v1/namespaces/bench/serviceaccounts";
-    api.connect(0).await?.call("POST", path, "application/json", body.into()).await.map(drop)
+impl<'a> System<'a> {
+    /// Creates the namespaces, and a service account that RBAC allows to use their pods and ConfigMaps.
+    async fn new(name: &'static str, admin: &ApiClient, pids: Vec<u32>, cgroup: &'a MemoryCgroup) -> Result<Self> {
+        load::create_namespaces(admin).await?;
+        let mut connection = admin.connect(0).await?;
+        let mut apply = async |path: &str, object: Value| {
+            let path = format!("{path}/{}?fieldManager=bench", object["metadata"]["name"].as_str().unwrap_or_default());
+            connection.call("PATCH", &path, "application/apply-patch+yaml", object.to_string().into()).await
+        };
+        // kube-apiserver runs here without the controller that creates this service account.
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+        apply("/api/v1/namespaces/bench/serviceaccounts", account).await?;
+        for namespace in ["bench", "bench-watch"] {
+            let (version, metadata) = ("rbac.authorization.k8s.io/v1", json!({"name": "client"}));
+            let rules = json!([{"apiGroups": [""], "resources": ["pods", "configmaps"], "verbs": ["*"]}]);
+            let role = json!({"apiVersion": version, "kind": "Role", "metadata": metadata, "rules": rules});
+            apply(&format!("/apis/{version}/namespaces/{namespace}/roles"), role).await?;
+            let binding = json!({
+                "apiVersion": version, "kind": "RoleBinding", "metadata": metadata,
+                "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "client"},
+                "subjects": [{"kind": "ServiceAccount", "namespace": "bench", "name": "default"}],
+            });
+            apply(&format!("/apis/{version}/namespaces/{namespace}/rolebindings"), binding).await?;
+        }
+        let request = r#"{"apiVersion":"authentication.k8s.io/v1","kind":"TokenRequest","spec":{}}"#;
+        let path = "/api/v1/namespaces/bench/serviceaccounts/default/token";
+        let response: Value =
+            serde_json::from_slice(&connection.call("POST", path, "application/json", request.into()).await?)?;
+        let api = admin.with_token(response["status"]["token"].as_str().context("the response has no token")?);
+        Ok(Self { name, api, pids, cgroup, pod_count: Arc::default() })
+    }
 }
 
-async fn compare_lists(systems: &[System; 2], duration: Duration) -> Result<()> {
+async fn compare_lists(systems: &[System<'_>; 2], duration: Duration) -> Result<()> {
     let load = LoadTest { clients: LIST_CLIENTS, duration };
-    let list = |_| ("GET", PODS_PATH.to_owned(), "application/json", Bytes::new());
-    let runs = measure_alternately(systems, async |system, _| load.run(&system.pids, &system.api, list).await).await?;
-    print_load_results(&format!("lists of {LISTED_PODS} pods, {LIST_CLIENTS} clients"), &runs, |result| result);
+    for (format, media_type) in [("JSON", "application/json"), ("protobuf", PROTOBUF)] {
+        let list = move |_| ("GET", PODS_PATH.to_owned(), media_type, Bytes::new());
+        let runs =
+            measure_alternately(systems, async |system, _| load.run(&system.pids, &system.api, list).await).await?;
+        print_load_results(&format!("{format} lists of {LISTED_PODS} pods, {LIST_CLIENTS} clients"), &runs, |run| run);
+    }
     Ok(())
 }
 
 /// Compares the rate at which events reach watchers. kube-apiserver disconnects slow watchers, so the percentage of
 /// events that arrive is printed too.
-async fn compare_watches(systems: &[System; 2]) -> Result<()> {
+async fn compare_watches(systems: &[System<'_>; 2]) -> Result<()> {
     let runs = measure_alternately(systems, async |system, run| {
         watches::deliver_config_maps(&system.api, &format!("run-{run}")).await
     })
@@ -92,11 +120,15 @@ async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     Ok(())
 }
 
-async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<()> {
-    let measure =
-        async |system: &System, _| load::measure_pods(&system.pids, &system.api, duration, &system.pod_count).await;
+async fn compare_requests(systems: &[System<'_>; 2], duration: Duration) -> Result<()> {
+    let measure = async |System { pids, api, pod_count, .. }: &System<'_>, _| {
+        let mut results = Vec::from(load::measure_pods(pids, api, duration, pod_count).await?);
+        results.extend(load::measure_applies_and_protobuf(pids, api, duration, pod_count).await?);
+        Ok(results)
+    };
     let runs = measure_alternately(systems, measure).await?;
-    for (i, label) in ["creates", "gets", "merge patches"].into_iter().enumerate() {
+    let labels = ["creates", "gets", "merge patches", "server-side applies", "protobuf creates", "protobuf gets"];
+    for (i, label) in labels.into_iter().enumerate() {
         print_load_results(&format!("{label}, 64 clients"), &runs, |results| &results[i]);
     }
     Ok(())
@@ -104,8 +136,8 @@ async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<(
 
 /// Returns each system's results from all runs. `measure` is passed the run number.
 async fn measure_alternately<R>(
-    systems: &[System; 2],
-    measure: impl AsyncFn(&System, usize) -> Result<R>,
+    systems: &[System<'_>; 2],
+    measure: impl AsyncFn(&System<'_>, usize) -> Result<R>,
 ) -> Result<[Vec<R>; 2]> {
     let mut results = [Vec::new(), Vec::new()];
     for run in 0..RUNS {
@@ -135,9 +167,8 @@ fn print_rates(label: &str, [kybern, kubernetes]: [f64; 2], details: &str) {
     );
 }
 
-fn print_memory(systems: &[System; 2], when: &str) {
-    for system in systems {
-        let sizes: Vec<String> = system.pids.iter().map(|pid| format!("{:.0}", process::rss_mb(*pid))).collect();
-        print_row(&format!("memory of {}, {when}", system.name), format!("{} MB", sizes.join(" + ")), "");
-    }
+fn print_memory(systems: &[System<'_>; 2], when: &str) -> Result<()> {
+    systems.iter().try_for_each(|system| {
+        process::print_charged_memory(&format!("memory of {}, {when}", system.name), &system.pids, system.cgroup)
+    })
 }

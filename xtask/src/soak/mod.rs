@@ -11,6 +11,7 @@ mod leftovers;
 mod offline;
 mod pods;
 mod power_off;
+mod scale;
 mod service_rules;
 mod store;
 mod updown;
@@ -85,7 +86,7 @@ const SOAK_TESTS: &[SoakTest] = &[
     },
 ];
 
-/// Options for the tests that inject random faults.
+/// Options for the tests that inject faults.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct SoakOptions {
     /// How many minutes `store`, `simulation` and `chaos` run
@@ -94,6 +95,12 @@ pub(crate) struct SoakOptions {
     /// The seed for the random faults; a test with several runs starts with this seed [default: different each time]
     #[arg(long)]
     seed: Option<u64>,
+    /// Number of simulated nodes for `scale`, each of which gets 30 pods
+    #[arg(long, default_value_t = 5_000)]
+    nodes: usize,
+    /// Confine the servers of `scale` to one core
+    #[arg(long)]
+    one_core: bool,
 }
 
 impl SoakOptions {
@@ -105,38 +112,43 @@ impl SoakOptions {
     }
 }
 
-/// A soak test with random faults.
-struct RandomFaultTest {
+/// A soak test with options.
+struct FaultTest {
     name: &'static str,
     about: &'static str,
     run: fn(SoakOptions) -> Result<()>,
 }
 
-const RANDOM_FAULT_TESTS: &[RandomFaultTest] = &[
-    RandomFaultTest {
+const FAULT_TESTS: &[FaultTest] = &[
+    FaultTest {
         name: "store",
         about: "members of the store under random faults; every response and event is checked (--minutes)",
         run: store::histories,
     },
-    RandomFaultTest {
+    FaultTest {
         name: "power-loss",
         about: "50 runs in which members lose power; no acknowledged write may be lost (about 10 minutes)",
         run: store::power_losses,
     },
-    RandomFaultTest {
+    FaultTest {
         name: "simulation",
         about: "runs a simulation of the store with one seed after another (--minutes)",
         run: store::simulation,
     },
-    RandomFaultTest {
+    FaultTest {
         name: "known-bugs",
         about: "injects bugs known from other stores; how many simulations does it take to find each? (5 minutes)",
         run: store::known_bugs,
     },
-    RandomFaultTest {
+    FaultTest {
         name: "chaos",
         about: "servers and nodes fail at random while workloads change; then everything declared must run (--minutes)",
         run: chaos::run,
+    },
+    FaultTest {
+        name: "scale",
+        about: "150,000 pods stay while leaders and then all servers are killed (--nodes, --one-core; 10 minutes)",
+        run: scale::run,
     },
 ];
 
@@ -145,13 +157,13 @@ const RANDOM_FAULT_TESTS: &[RandomFaultTest] = &[
 /// # Errors
 /// Fails if the test fails, or if the name is unknown, in which case the message lists all names.
 pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
-    if let Some(soak) = RANDOM_FAULT_TESTS.iter().find(|s| s.name == name) {
+    if let Some(soak) = FAULT_TESTS.iter().find(|s| s.name == name) {
         println!("==> {}: {}", soak.name, soak.about);
         return (soak.run)(options);
     }
     let Some(soak) = SOAK_TESTS.iter().find(|s| s.name == name) else {
         let all_soaks =
-            SOAK_TESTS.iter().map(|s| (s.name, s.about)).chain(RANDOM_FAULT_TESTS.iter().map(|s| (s.name, s.about)));
+            SOAK_TESTS.iter().map(|s| (s.name, s.about)).chain(FAULT_TESTS.iter().map(|s| (s.name, s.about)));
         let lines: Vec<String> = all_soaks.map(|(name, about)| format!("  {name}: {about}")).collect();
         bail!("there is no soak test {name:?}; the tests are:\n{}", lines.join("\n"));
     };
