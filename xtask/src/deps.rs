@@ -26,6 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("client", &["api", "wire", "supervise"]),
     ("reconcile", &["api", "client", "supervise"]),
     ("ingress", &["api", "client"]),
+    ("console-proxy", &["api", "client", "console"]),
     ("node-network", &["api", "client", "wire", "node-support", "supervise"]),
     (
         "apiserver",
@@ -121,10 +122,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "manifests",
             "upgrade",
             "kube-state",
+            "health",
             "config",
         ],
     ),
-    ("health", &["api", "authn", "client", "manifests", "upgrade", "roles"]),
+    ("health", &["api", "authn", "client", "manifests", "upgrade"]),
     (
         "dev-cluster",
         &["api", "supervise", "authn", "client", "node-network", "node-agent", "support", "keys", "upgrade", "config"],

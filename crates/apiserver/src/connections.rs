@@ -6,6 +6,7 @@ use crate::config::FrontProxy;
 use crate::nodes::Nodes;
 use crate::nodes::policy::PolicyStreams;
 use crate::nodes::summaries::SummaryCache;
+use crate::nodes::usage_history::UsageHistory;
 use crate::pod_network::PodNetwork;
 use crate::registry::kinds::Kinds;
 use crate::tasks::Tasks;
@@ -24,6 +25,8 @@ pub(crate) struct Connections {
     pub(crate) policy_streams: PolicyStreams,
     /// The nodes' latest CPU and memory usage.
     pub(crate) node_summaries: SummaryCache,
+    /// The last hour of the nodes' usage.
+    pub(crate) usage_history: UsageHistory,
     /// The list of live servers that is sent to the agents.
     pub(crate) servers: watch::Sender<Vec<Server>>,
     /// The extension API servers.
@@ -41,6 +44,7 @@ impl Connections {
             nodes,
             policy_streams: PolicyStreams::default(),
             node_summaries: SummaryCache::default(),
+            usage_history: UsageHistory::default(),
             servers: watch::Sender::default(),
         }
     }

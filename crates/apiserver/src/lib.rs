@@ -60,5 +60,5 @@ pub use path_handler::{PathHandler, PathResponse};
 pub use registry::commit::{SERVER_LEASES, lease_prefixes};
 pub use registry::encryption::{Encryptor, IdentityEncryptor};
 pub use registry::ranges::ServiceRanges;
-pub use server::{ApiServer, Dependencies};
+pub use server::{ApiServer, Dependencies, WeakApiServer};
 pub use state::HealthStatus;

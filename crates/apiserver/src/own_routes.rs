@@ -56,6 +56,8 @@ pub enum Callers {
     Permitted(Permission),
     /// The holders of a server join token, and users with this permission.
     JoiningServersOr(Permission),
+    /// All users with `post` on the URL. The route itself limits the response to what the user may read.
+    UrlPermitted,
     /// The callers that this text describes. The code that serves the route checks them, not this table.
     Described(&'static str),
 }
@@ -83,7 +85,13 @@ const fn permission(verb: &'static str, resource: &'static str) -> Permission {
 pub const ROUTES: &[OwnRoute] = &[
     route(Port::Api, kybern_console::PATH, Callers::Described("everyone")),
     route(Port::Api, "OBJECT?history=true", Callers::Described("users with `get` on the object")),
+    route(
+        Port::Api,
+        "/apis/metrics.k8s.io/v1beta1/nodes?history=true",
+        Callers::Described("users with `list` on `nodes.metrics.k8s.io`"),
+    ),
     route(Port::Api, "/api/v1/nodes/NODE/proxy/netcheck/*", Callers::Described("users with access to `nodes/proxy`")),
+    route(Port::Api, "/kybern/v1/overview", Callers::UrlPermitted),
     route(Port::Api, SERVER_BUNDLE_PATH, Callers::JoiningServersOr(permission("create", "serverbundles"))),
     route(Port::Api, "/kybern/v1/servers", Callers::Permitted(permission("update", "servers"))),
     route(Port::Api, "/kybern/v1/snapshot", Callers::Permitted(permission("create", "snapshots"))),
@@ -116,6 +124,7 @@ impl fmt::Display for Callers {
             Self::Upgraders => write!(f, "users in the group `{MASTERS_GROUP}`"),
             Self::Permitted(permission) => write!(f, "{permission}"),
             Self::JoiningServersOr(permission) => write!(f, "joining servers, and {permission}"),
+            Self::UrlPermitted => f.write_str("all authenticated users, by default"),
             Self::Described(text) => f.write_str(text),
         }
     }
@@ -161,6 +170,7 @@ pub(crate) async fn authorize(
             };
             return Box::pin(access.check_access(&attributes)).await.map(drop);
         }
+        Callers::UrlPermitted => true,
         Callers::Described(_) => false,
     };
     if is_allowed { Ok(()) } else { forbidden(format!("forbidden: {path} is only for {callers}")) }

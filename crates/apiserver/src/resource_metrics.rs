@@ -1,8 +1,8 @@
 //! The metrics API: the current resource usage of nodes and pods. The server fetches the usage over the streams that
 //! the nodes keep open to it.
 //!
-//! Nothing is collected in advance: a request queries the nodes, and their responses are cached for a few seconds.
-//! Nodes that do not respond are left out, as in metrics-server.
+//! A request queries the nodes, and their responses are cached for a few seconds. Nodes that do not respond are left
+//! out, as in metrics-server. Only the history of the nodes (`history=true`) is collected in advance.
 
 use crate::cache::selector::Selector;
 use crate::error::{no_such_path, not_allowed};
@@ -38,11 +38,33 @@ pub(crate) async fn run(
     resource: &Resource,
     auth: &AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
+    let wants_history = resource.def().plural == "nodes" && auth.query.flag("history");
     match auth.verb {
+        Verb::Get | Verb::List if wants_history => node_history(server, auth),
         Verb::Get => get(server, resource, auth).await.map(|o| VerbOutput::Object(o, 200)),
         Verb::List => list(server, resource, auth).await.map(VerbOutput::List),
         verb => Err(not_allowed(&resource.def().group, &resource.def().plural, verb)),
     }
+}
+
+/// Samples the nodes' usage for the console's charts, unless the console or the metrics API is turned off.
+pub(crate) async fn sample_nodes(server: Arc<ServerState>) {
+    let is_served = server.storage.kinds.by_plural(kybern_api::kinds::metrics::GROUP, "nodes").is_some();
+    if is_served && server.config.console.is_some() {
+        let connections = &server.connections;
+        connections.usage_history.sample_periodically(&connections.nodes, server.clock.as_ref()).await;
+    }
+}
+
+/// Returns the last hour of a node's usage or, for a list, of the sum of all nodes.
+fn node_history(server: &ServerState, auth: &AuthorizedRequest) -> Result<VerbOutput, Status> {
+    // The request may have been authorized only for the nodes that its selectors match.
+    if !auth.attributes.label_selector.is_empty() || !auth.attributes.field_selector.is_empty() {
+        return Err(Status::bad_request("history=true cannot be combined with selectors"));
+    }
+    let (connections, node) = (&server.connections, (auth.verb == Verb::Get).then(|| auth.name()));
+    let history = connections.usage_history.to_document(node, connections.nodes.connected_names().len());
+    Ok(VerbOutput::Tree(history, 200))
 }
 
 /// Returns the kind whose objects are measured: Node or Pod.

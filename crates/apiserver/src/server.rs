@@ -19,6 +19,7 @@ use crate::registry::custom_resources::DefinitionWatcher;
 use crate::registry::encryption::Encryptor;
 use crate::registry::kinds::Kinds;
 use crate::registry::{kubernetes_service, repair};
+use crate::resource_metrics::sample_nodes;
 use crate::response::body::{Body, BoxError};
 use crate::serve::accept_connections;
 use crate::state::{HealthStatus, ServerState};
@@ -29,18 +30,18 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use kybern_admission::Chain;
-use kybern_api::attributes::UserInfo;
+use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::kind::KindDef;
 use kybern_authn::Authenticator;
 use kybern_authn::issuer::Issuer;
 use kybern_client::transport::{AggregatedResources, Transport};
 use kybern_raftstore::store::Store;
-use kybern_rbac::Authorizer;
+use kybern_rbac::{Authorizer, Decision};
 use kybern_supervise::restart_on_panic;
 use kybern_wire::node::Server;
 use prometheus_client::registry::Registry;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -93,6 +94,17 @@ pub struct ApiServer(Arc<ServerState>);
 impl std::fmt::Debug for ApiServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ApiServer").field("config", &self.0.config).finish_non_exhaustive()
+    }
+}
+
+/// A handle that does not keep the server alive, for the handlers that the server owns.
+#[derive(Debug, Clone)]
+pub struct WeakApiServer(Weak<ServerState>);
+
+impl WeakApiServer {
+    /// Returns the server, unless it has been dropped.
+    pub fn upgrade(&self) -> Option<ApiServer> {
+        self.0.upgrade().map(ApiServer)
     }
 }
 
@@ -185,6 +197,8 @@ impl ApiServer {
             state.tasks.spawn(supervised_task("kubernetes-service", state, &client, kubernetes_service::run));
             state.tasks.spawn_until_stop(supervised_task("service-repair", state, &client, repair::run));
             state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
+            let sampler = supervised_task("usage-history", state, &client, |state, _| sample_nodes(state));
+            state.tasks.spawn_until_stop(sampler);
             accept_connections(state, listener, tls, shutdown).await;
             self.stop().await;
         })
@@ -194,6 +208,16 @@ impl ApiServer {
     /// writes.
     pub fn transport(&self, user: UserInfo, agent: &str) -> LocalTransport {
         LocalTransport::new(self.0.clone(), Arc::new(user), agent)
+    }
+
+    /// Returns true if the authorizer allows a request. Nothing is written to the audit log.
+    pub fn is_allowed(&self, attributes: Attributes) -> BoxFuture<'_, bool> {
+        Box::pin(async move { matches!(self.0.access.authorize(&attributes).await, Decision::Allow(_)) })
+    }
+
+    /// Returns a handle that does not keep the server alive.
+    pub fn downgrade(&self) -> WeakApiServer {
+        WeakApiServer(Arc::downgrade(&self.0))
     }
 
     /// Returns a transport with the server's own identity, which can write objects before any RBAC role exists.

@@ -63,6 +63,11 @@ impl Console {
         Self { policy, settings: settings.to_string().into() }
     }
 
+    /// Creates the handler for `kybern console`, where users log in with a link from that command.
+    pub fn local() -> Self {
+        Self { settings: json!({"local": true}).to_string().into(), ..Self::new(None) }
+    }
+
     /// Returns the response to a request for the page or one of its files, and `None` for other paths.
     pub fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
         let rest = request.uri.path().strip_prefix(PATH)?;

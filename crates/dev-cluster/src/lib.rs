@@ -150,6 +150,7 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
         runtime.block_on(ready::wait(&cluster, started))?;
     }
     println!("kubeconfig: {}", cluster.kubeconfig().display());
+    println!("web console: kybern console --kubeconfig {}", cluster.kubeconfig().display());
     Ok(())
 }
 

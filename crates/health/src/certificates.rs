@@ -21,17 +21,20 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         }
         let verb = if end < state.now { "has expired" } else { "expires" };
         let cause = format!("has a certificate that {verb} at {}", end.strftime("%Y-%m-%d %H:%M"));
-        Some(Problem::new(
-            format!("Secret {}", qualified_name(secret)),
-            cause,
-            "replace it, or check the program that renews it",
-        ))
+        Some(
+            Problem::new(
+                format!("Secret {}", qualified_name(secret)),
+                cause,
+                "replace it, or check the program that renews it",
+            )
+            .about("v1", "Secret", secret),
+        )
     };
     state.list("secrets").iter().filter_map(explain).collect()
 }
 
 /// Returns the start and the end of the validity period of a Secret's certificate.
-fn validity(secret: &Value) -> Option<(Timestamp, Timestamp)> {
+pub(super) fn validity(secret: &Value) -> Option<(Timestamp, Timestamp)> {
     let chain = String::from_utf8(STANDARD.decode(text(&secret["data"]["tls.crt"])).ok()?).ok()?;
     let chain = pki::certificates(&chain).ok()?;
     pki::validity(chain.first()?).ok()

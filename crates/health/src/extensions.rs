@@ -24,6 +24,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
                     format!("blocks requests, because the Service {service} has no ready pods"),
                     "start these pods, or delete the configuration if the webhook has been uninstalled",
                 )
+                .about("admissionregistration.k8s.io/v1", kind, configuration)
             }));
         }
     }
@@ -40,11 +41,14 @@ fn check_api_service(service: &Value, state: &ClusterState) -> Option<Problem> {
     } else {
         "start the pods of its Service, or delete it if its program is gone"
     };
-    Some(Problem::new(
-        format!("APIService {}", text(&service["metadata"]["name"])),
-        format!("is not available: {}", truncate_message(text(&available["message"]))),
-        remedy,
-    ))
+    Some(
+        Problem::new(
+            format!("APIService {}", text(&service["metadata"]["name"])),
+            format!("is not available: {}", truncate_message(text(&available["message"]))),
+            remedy,
+        )
+        .about("apiregistration.k8s.io/v1", "APIService", service),
+    )
 }
 
 /// Returns the webhook's Service as `namespace/name` if the webhook has `failurePolicy: Fail` and that Service has no

@@ -5,7 +5,9 @@ mod certificates;
 mod extensions;
 mod load_balancers;
 mod manifests;
+pub mod members;
 mod nodes;
+pub mod overview;
 mod pods;
 mod servers;
 mod state;
@@ -30,11 +32,30 @@ pub struct Problem {
     pub cause: String,
     /// The remedy for the problem.
     pub remedy: String,
+    /// The affected API object, or one of them if there are several. `None` for servers and manifests.
+    pub object: Option<ObjectReference>,
+}
+
+/// Identifies an API object.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ObjectReference {
+    api_version: &'static str,
+    kind: &'static str,
+    /// Empty for a cluster-scoped object.
+    namespace: String,
+    name: String,
 }
 
 impl Problem {
     fn new(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { subject: subject.into(), cause: cause.into(), remedy: remedy.into() }
+        Self { subject: subject.into(), cause: cause.into(), remedy: remedy.into(), object: None }
+    }
+
+    /// Sets the affected object.
+    fn about(self, api_version: &'static str, kind: &'static str, object: &Value) -> Self {
+        let [namespace, name] = ["namespace", "name"].map(|key| text(&object["metadata"][key]).to_owned());
+        Self { object: Some(ObjectReference { api_version, kind, namespace, name }), ..self }
     }
 }
 

@@ -19,11 +19,14 @@ fn find_other_controller(state: &ClusterState) -> Option<Problem> {
     let events = state.list("events").iter().filter(|event| event["reason"] == CONFLICT_REASON).filter(is_recent);
     let uids: Vec<&Value> = events.map(|event| &event["involvedObject"]["uid"]).collect();
     let service = state.list("services").iter().find(|service| uids.contains(&&service["metadata"]["uid"]))?;
-    Some(Problem::new(
-        format!("load balancer {}", qualified_name(service)),
-        "gets addresses from both Kybern and another controller, such as MetalLB",
-        "start all servers with --disable servicelb, or remove the other controller",
-    ))
+    Some(
+        Problem::new(
+            format!("load balancer {}", qualified_name(service)),
+            "gets addresses from both Kybern and another controller, such as MetalLB",
+            "start all servers with --disable servicelb, or remove the other controller",
+        )
+        .about("v1", "Service", service),
+    )
 }
 
 fn is_pending(service: &Value) -> bool {
@@ -36,7 +39,10 @@ fn is_pending(service: &Value) -> bool {
 fn explain(service: &Value, state: &ClusterState) -> Option<Problem> {
     let (metadata, spec) = (&service["metadata"], &service["spec"]);
     let problem = |cause: &str, remedy: &str| {
-        Some(Problem::new(format!("load balancer {}", qualified_name(service)), cause, remedy))
+        Some(
+            Problem::new(format!("load balancer {}", qualified_name(service)), cause, remedy)
+                .about("v1", "Service", service),
+        )
     };
     if let Some(warning) = state.last_warning(service) {
         let reason = truncate_message(warning.trim_start_matches("Error syncing load balancer: "));

@@ -26,8 +26,8 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
 mod tests {
     use super::super::{ServerState, single_problem_text};
     use super::*;
+    use crate::members::ServerEntry;
     use kybern_manifests::record::{ApplyResult, FileCopy, ManifestRecord};
-    use kybern_roles::members::ServerEntry;
 
     #[test]
     fn invalid_and_differing_files_are_reported() {

@@ -64,13 +64,15 @@ fn find_stale_pod_addresses(state: &ClusterState) -> Vec<Problem> {
             ),
             "the agent restarts them with new addresses; if it does not, delete them",
         )
+        .about("v1", "Pod", pods[0])
     };
     stale_pods.into_iter().map(describe).collect()
 }
 
 fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     let name = text(&node["metadata"]["name"]);
-    let problem = |cause: &str, remedy: &str| Problem::new(format!("node {name}"), cause, remedy);
+    let problem =
+        |cause: &str, remedy: &str| Problem::new(format!("node {name}"), cause, remedy).about("v1", "Node", node);
     if !is_ready(node) {
         let ready = condition(node, "Ready");
         let message = ready.map(|ready| truncate_message(text(&ready["message"]))).unwrap_or_default();
@@ -111,8 +113,8 @@ fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
 mod tests {
     use super::super::{ServerState, single_problem_text};
     use super::*;
+    use crate::members::ServerEntry;
     use kybern_json::json;
-    use kybern_roles::members::ServerEntry;
 
     fn state(conditions: &[(&str, &str)], renew_time: &str) -> ClusterState {
         let condition = |(name, status): &(&str, &str)| json!({"type": name, "status": status, "message": "no CNI."});

@@ -88,7 +88,10 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         let PodState::Failing { cause, remedy } = check_pod(pod, state) else { continue };
         match problems.iter_mut().find(|(problem, _)| problem.cause == cause) {
             Some((_, other_pod_count)) => *other_pod_count += 1,
-            None => problems.push((Problem::new(format!("pod {}", qualified_name(pod)), cause, remedy), 0)),
+            None => {
+                let problem = Problem::new(format!("pod {}", qualified_name(pod)), cause, remedy);
+                problems.push((problem.about("v1", "Pod", pod), 0));
+            }
         }
     }
     let merge = |(mut problem, other_pod_count): (Problem, usize)| {
@@ -138,7 +141,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
 
 /// Returns the pod's node if it is not Ready.
 fn unready_node<'a>(pod: &'a Value, state: &ClusterState) -> Option<&'a str> {
-    let name = pod["spec"]["nodeName"].as_str()?;
+    let name = pod["spec"]["nodeName"].as_str().filter(|_| !state.unchecked.contains("nodes"))?;
     let node = state.list("nodes").iter().find(|node| node["metadata"]["name"] == name);
     node.is_none_or(|node| !is_node_ready(node)).then_some(name)
 }
@@ -160,7 +163,7 @@ fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
 /// Explains why a pod is not scheduled. If one of its PersistentVolumeClaims has a problem, reports that instead of the
 /// scheduler's `message`.
 fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodState {
-    let claims = items(&pod["spec"]["volumes"]).iter();
+    let claims = items(&pod["spec"]["volumes"]).iter().filter(|_| !state.unchecked.contains("persistentvolumeclaims"));
     for claim_name in claims.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()) {
         let is_this_claim = |claim: &&Value| {
             claim["metadata"]["namespace"] == pod["metadata"]["namespace"] && claim["metadata"]["name"] == claim_name
@@ -172,7 +175,7 @@ fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodSt
             return failing(format!("waits for the volume claim {claim_name}, which {cause}"), remedy);
         }
     }
-    if state.list("nodes").is_empty() {
+    if state.list("nodes").is_empty() && !state.unchecked.contains("nodes") {
         return failing("waits for a node, and the cluster has none", "add one with `kybern agent`");
     }
     if message.is_empty() {

@@ -1,7 +1,7 @@
 //! Finds problems with the servers and the witness.
 
 use super::{ClusterState, Problem, ServerState};
-use kybern_roles::members::{DATA_DIFFERS, INCOMPLETE_LOG, MemberRole};
+use crate::members::{DATA_DIFFERS, INCOMPLETE_LOG, MemberRole};
 
 /// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
 pub(super) const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
@@ -95,7 +95,7 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
 mod tests {
     use super::super::single_problem_text;
     use super::*;
-    use kybern_roles::members::ServerEntry;
+    use crate::members::ServerEntry;
 
     fn server(name: &str, role: MemberRole) -> ServerState {
         let api = if role == MemberRole::Witness { String::new() } else { "10.0.0.1:6443".into() };

@@ -1,6 +1,7 @@
 //! Reads the state of a cluster.
 
 use super::{items, qualified_name, text, time};
+use crate::members::{self, ServerEntry, ServersRequest};
 use anyhow::{Context, Result};
 use futures::future::{join_all, try_join_all};
 use jiff::Timestamp;
@@ -10,13 +11,12 @@ use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_json::Value;
 use kybern_manifests::record::ManifestRecord;
-use kybern_roles::members::{self, ServerEntry, ServersRequest};
 use kybern_upgrade::{HostAction, HostRequest, HostStatus};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The resources that are read, each as group, version, plural and field selector.
-const RESOURCES: [(&str, &str, &str, &str); 12] = [
+pub(super) const RESOURCES: [(&str, &str, &str, &str); 12] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
     ("", "v1", "persistentvolumeclaims", ""),
@@ -48,6 +48,20 @@ pub struct ServerState {
     pub clock_offset_ms: i64,
 }
 
+impl ServerState {
+    /// Asks a server only whether it is ready, which needs no permission.
+    pub async fn probe(connection: &HttpConfig, entry: ServerEntry) -> Self {
+        if entry.api_address.is_empty() {
+            return Self { entry, ..Self::default() };
+        }
+        let problem = match check_readiness(connection, &entry.api_address).await {
+            Ok((_, problem)) => problem,
+            Err(error) => describe_no_response(&error),
+        };
+        Self { entry, problem, ..Self::default() }
+    }
+}
+
 /// The state of a cluster.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterState {
@@ -59,6 +73,8 @@ pub struct ClusterState {
     pub has_quorum: bool,
     /// The objects, keyed by the plural name of their resource.
     pub objects: BTreeMap<&'static str, Vec<Value>>,
+    /// The resources that could not be read. Their objects must not be reported as missing.
+    pub unchecked: BTreeSet<&'static str>,
     /// The status of each file in the servers' manifests directories.
     pub manifests: Vec<ManifestRecord>,
     /// The last log line of each failed container, keyed by `NAMESPACE/POD/CONTAINER`.
@@ -127,8 +143,11 @@ impl ClusterState {
         self.objects.get(plural).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns true if a Service has a ready endpoint.
+    /// Returns true if a Service has a ready endpoint, or if its endpoints are unknown.
     pub(super) fn has_ready_endpoint(&self, namespace: &str, service: &str) -> bool {
+        if self.unchecked.contains("endpointslices") {
+            return true;
+        }
         let belongs_to_service = |slice: &&Value| {
             let metadata = &slice["metadata"];
             metadata["namespace"] == namespace && metadata["labels"]["kubernetes.io/service-name"] == service
@@ -173,13 +192,12 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
         Ok((status, clock_offset_ms, problem)) => {
             ServerState { entry, problem, upgrade_failure: status.failure, clock_offset_ms }
         }
-        Err(error) => ServerState { entry, problem: format!("does not respond: {error:#}"), ..ServerState::default() },
+        Err(error) => ServerState { entry, problem: describe_no_response(&error), ..ServerState::default() },
     }
 }
 
-/// Returns a server's status, its clock offset in milliseconds, and the reason why it is not ready (empty if it is
-/// ready).
-async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(HostStatus, i64, String)> {
+/// Returns a client for one server, and the reason why that server is not ready (empty if it is ready).
+async fn check_readiness(connection: &HttpConfig, api_address: &str) -> Result<(HttpTransport, String)> {
     let config =
         HttpConfig { servers: vec![format!("https://{api_address}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
     let api = HttpTransport::new(config)?;
@@ -188,6 +206,13 @@ async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(Hos
         // A message without failed checks means that the server did not respond.
         Err(status) => describe_failed_checks(&status.message).with_context(|| status.message.clone())?,
     };
+    Ok((api, problem))
+}
+
+/// Returns a server's status, its clock offset in milliseconds, and the reason why it is not ready (empty if it is
+/// ready).
+async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(HostStatus, i64, String)> {
+    let (api, problem) = check_readiness(connection, api_address).await?;
     let request = HostRequest { node: None, action: HostAction::Health };
     let clock = SystemClock::default();
     let sent_at = clock.now();
@@ -204,6 +229,10 @@ async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(Hos
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
     let clock_offset_ms = status.time - midpoint;
     Ok((status, clock_offset_ms, problem))
+}
+
+fn describe_no_response(error: &anyhow::Error) -> String {
+    format!("does not respond: {error:#}")
 }
 
 /// Turns a `/readyz` response into a message such as `is not ready: the checks store, disk fail`. Returns None if the

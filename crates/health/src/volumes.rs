@@ -7,7 +7,8 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let claims = state.list("persistentvolumeclaims").iter();
     let explain = |claim| {
         let (cause, remedy) = explain_claim(claim, state)?;
-        Some(Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy))
+        let problem = Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy);
+        Some(problem.about("v1", "PersistentVolumeClaim", claim))
     };
     claims.filter_map(explain).collect()
 }
@@ -34,15 +35,16 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
         return explain("waits for a PersistentVolume that fits".into(), "create one, or name a StorageClass");
     }
     let class = state.list("storageclasses").iter().find(|class| class["metadata"]["name"] == class_name);
-    let Some(class) = class else {
+    if class.is_none() && !state.unchecked.contains("storageclasses") {
         return explain(
             format!("waits for the StorageClass {class_name}, which does not exist"),
             "create it, or choose one from `kubectl get storageclass`",
         );
-    };
+    }
     if let Some(warning) = warning {
         return explain(format!("has no volume: {warning}"), "fix the cause; provisioning is retried");
     }
+    let class = class?;
     let is_new = time(&claim["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD);
     // With `WaitForFirstConsumer`, the volume is only created once a pod uses the claim.
     if class["volumeBindingMode"] == "WaitForFirstConsumer" || is_new {

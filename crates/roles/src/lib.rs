@@ -11,6 +11,7 @@ mod key_encryption;
 mod leader_tasks;
 mod live_settings;
 pub mod members;
+mod overview;
 #[cfg(test)]
 mod own_routes_test;
 mod process_metrics;

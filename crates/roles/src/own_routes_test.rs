@@ -29,6 +29,7 @@ const SERVER_TOKEN: &str = "server.0123456789abcdef";
 const AGENT_TOKEN: &str = "agents.fedcba9876543210";
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const SECRET_PATH: &str = "/api/v1/namespaces/default/secrets/login";
+const USAGE_HISTORY_PATH: &str = "/apis/metrics.k8s.io/v1beta1/nodes?history=true";
 const AGENTS: &str = "node ingress joining-agent joining-server";
 
 /// The users who are let in, for each path in `ROUTES`. All others must be refused.
@@ -39,7 +40,13 @@ const EXPECTED: &[(&str, &str)] = &[
          joining-agent joining-server",
     ),
     ("OBJECT?history=true", "edit wildcard-read wildcard-get cluster-admin masters"),
+    (USAGE_HISTORY_PATH, "view wildcard-read cluster-admin masters"),
     ("/api/v1/nodes/NODE/proxy/netcheck/*", "wildcard-read wildcard-get cluster-admin masters"),
+    (
+        "/kybern/v1/overview",
+        "edit view wildcard-read wildcard-get urls backup cluster-admin masters node ingress server joining-agent \
+         joining-server",
+    ),
     ("/kybern/v1/server-bundle", "cluster-admin masters joining-server"),
     ("/kybern/v1/servers", "cluster-admin masters"),
     ("/kybern/v1/snapshot", "backup cluster-admin masters"),
@@ -188,7 +195,7 @@ impl Probe {
 
     fn for_route(route: &OwnRoute) -> Self {
         match route.path {
-            "/console" | "/metrics" => Self::get(route.path),
+            "/console" | "/metrics" | USAGE_HISTORY_PATH => Self::get(route.path),
             "OBJECT?history=true" => Self::get(&format!("{SECRET_PATH}?history=true")),
             "/api/v1/nodes/NODE/proxy/netcheck/*" => Self::get("/api/v1/nodes/n1/proxy/netcheck/node"),
             "/kybern.node.v1.Node/Reverse" => {

@@ -7,6 +7,7 @@ use super::key_encryption::{self, KeyEncryptor};
 use super::leader_tasks::{LeaderMetrics, LeaderTasks};
 use super::live_settings::{LiveSettings, SettingsUpdater, run_snapshots};
 use super::members::{self, ServersHandler};
+use super::overview::{self, OverviewHandler};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
 use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
@@ -164,8 +165,12 @@ impl Server {
         });
         let observability = Observability { metrics, audit: audit.to_audit(), checks };
         let join_handler = Arc::new(JoinHandler::new(cert_manager.clone(), &store));
+        let snapshot_settings = live_settings.snapshots.clone();
+        let overview_handler =
+            Arc::new(OverviewHandler::new(source.clone(), snapshot_settings, last_snapshot_time.clone()));
         let handlers: Vec<(&str, Arc<dyn PathHandler>)> = vec![
             (SERVER_BUNDLE_PATH, join_handler.clone()),
+            (overview::PATH, overview_handler.clone()),
             (members::PATH, Arc::new(ServersHandler::new(&store))),
             (snapshots::SNAPSHOT_API_PATH, Arc::new(SnapshotHandler(source.clone()))),
             (kybern_upgrade::PATH, upgrade_handler.clone()),
@@ -177,6 +182,7 @@ impl Server {
         upgrade_handler.set_nodes(api.nodes().clone());
         let transport: Arc<dyn Transport> = Arc::new(api.loopback_transport());
         join_handler.set_api(&transport);
+        overview_handler.set_api(&api);
         Ok(Self {
             config,
             cert_manager,

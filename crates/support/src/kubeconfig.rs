@@ -42,6 +42,14 @@ impl KubeconfigPaths {
     /// # Errors
     /// Fails if no file can be read, or if one is not a kubeconfig.
     pub fn connection(&self) -> Result<HttpConfig> {
+        Ok(self.load()?.http_config()?)
+    }
+
+    /// Reads the files and merges them.
+    ///
+    /// # Errors
+    /// Fails if no file can be read, or if one is not a kubeconfig.
+    pub fn load(&self) -> Result<Kubeconfig> {
         let mut merged: Option<Kubeconfig> = None;
         for path in self.existing_paths() {
             let config = Kubeconfig::load(path).with_context(|| path.display().to_string())?;
@@ -50,7 +58,7 @@ impl KubeconfigPaths {
                 None => config,
             });
         }
-        Ok(merged.unwrap_or_default().http_config()?)
+        Ok(merged.unwrap_or_default())
     }
 
     /// Returns the paths in the format of the KUBECONFIG environment variable.

@@ -8,6 +8,7 @@ mod frames;
 pub mod peers;
 pub(crate) mod policy;
 pub(crate) mod summaries;
+pub(crate) mod usage_history;
 
 use bytes::Bytes;
 use frames::{ToNodeQueue, parse_close_reason, to_frame_body};

@@ -73,22 +73,26 @@ impl SummaryCache {
         if cached.is_some() {
             return cached;
         }
-        let result = tokio::time::timeout(NODE_TIMEOUT, fetch_summary(nodes, node)).await;
-        let summary = match result {
-            Ok(Ok(summary)) => Arc::new(summary),
-            Ok(Err(status)) => {
-                tracing::debug!(node, %status, "cannot fetch the node's statistics");
-                return None;
-            }
-            Err(_) => {
-                tracing::debug!(node, "the node did not return its statistics in time");
-                return None;
-            }
-        };
+        let summary = Arc::new(fetch_summary_in_time(nodes, node).await?);
         let mut cache = self.0.lock();
         cache.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
         cache.insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
+    }
+}
+
+/// Asks a node for its summary. Returns `None` if it does not respond in time.
+pub(super) async fn fetch_summary_in_time(nodes: &Nodes, node: &str) -> Option<Summary> {
+    match tokio::time::timeout(NODE_TIMEOUT, fetch_summary(nodes, node)).await {
+        Ok(Ok(summary)) => Some(summary),
+        Ok(Err(status)) => {
+            tracing::debug!(node, %status, "cannot fetch the node's statistics");
+            None
+        }
+        Err(_) => {
+            tracing::debug!(node, "the node did not return its statistics in time");
+            None
+        }
     }
 }
 

@@ -43,6 +43,7 @@ mod test_webhook;
 mod three_servers;
 mod transports;
 mod undecodable_objects;
+mod usage_history;
 mod watches;
 mod webhooks;
 mod websocket_watches;

@@ -18,6 +18,20 @@ pub struct StatusArgs {
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
+/// Flags of `kybern console`.
+#[derive(Debug, Args)]
+pub struct ConsoleArgs {
+    /// Port on 127.0.0.1 at which the console is served; without it, any free port
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// Only print the link, and don't open a browser
+    #[arg(long)]
+    pub no_browser: bool,
+    /// Kubeconfig of the user
+    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
 /// Flags of `kybern support-bundle`.
 #[derive(Debug, Args)]
 pub struct SupportBundleArgs {

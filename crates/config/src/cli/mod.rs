@@ -13,7 +13,7 @@ pub use agent::AgentArgs;
 pub use bench::{BenchCommand, HollowArgs, RuntimeArgs, TrafficCommand};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-pub use cluster::{StatusArgs, SupportBundleArgs, UpgradeArgs};
+pub use cluster::{ConsoleArgs, StatusArgs, SupportBundleArgs, UpgradeArgs};
 pub use history::{HistoryArgs, OutputFormat};
 use kybern_support::defaults;
 use kybern_support::kubeconfig;
@@ -85,6 +85,8 @@ pub enum Command {
     Config(ConfigCommand),
     /// Show the state of the cluster. The exit code is 1 if it is not healthy
     Status(StatusArgs),
+    /// Open the web console in a browser, logged in with your kubeconfig
+    Console(ConsoleArgs),
     /// Diagnose problems with the cluster and its network, and check this server's security
     Doctor(DoctorArgs),
     /// Write an archive with the state of the cluster and of this machine, without secrets

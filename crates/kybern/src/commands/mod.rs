@@ -3,6 +3,7 @@
 mod check;
 pub mod cni;
 mod config;
+mod console;
 mod doctor;
 mod hardening;
 mod history;
@@ -54,6 +55,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         Command::Check(args) => check::run(args),
         Command::Config(command) => config::run(command),
         Command::Status(args) => status::run(&args),
+        Command::Console(args) => console::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::SupportBundle(args) => support_bundle::run(&args),
         Command::Net(command) => net::run(command),

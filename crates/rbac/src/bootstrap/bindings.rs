@@ -59,6 +59,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
         &[Group(EXPIRED_NODES_GROUP)],
     ),
     ("kybern:ingress", "kybern:ingress", &[ServiceAccount(kybern_api::ingress::SERVICE_ACCOUNT)]),
+    ("kybern:overview", "kybern:overview", &[Group("system:authenticated")]),
     ("kybern:server-joiner", "kybern:server-joiner", &[Group("system:bootstrappers:kybern:servers")]),
 ];
 

@@ -179,6 +179,8 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
     ),
     // For the Ingress proxy that runs on the nodes.
     ("kybern:ingress", &[("networking.k8s.io", "ingresses ingressclasses", READ)]),
+    // The console's overview, which contains only what its user may read.
+    ("kybern:overview", &[(NON_RESOURCE_URLS, "/kybern/v1/overview", "post")]),
     // Allows a joining server to fetch the cluster's keys.
     ("kybern:server-joiner", &[(NON_RESOURCE_URLS, "/kybern/v1/server-bundle", "post")]),
 ];

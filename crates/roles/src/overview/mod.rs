@@ -1,0 +1,201 @@
+//! Serves the overview that the console shows. Objects are read as the user who asks, so the overview reveals nothing
+//! that this user could not read anyway, except for the cluster's name.
+
+#[cfg(test)]
+mod tests;
+
+use super::members::list_servers;
+use super::snapshots::SnapshotSource;
+use bytes::Bytes;
+use futures::future::join_all;
+use jiff::Timestamp;
+use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_api::environment::Clock;
+use kybern_api::error::{Reason, Status};
+use kybern_api::meta::names;
+use kybern_api::meta::time::rfc3339;
+use kybern_api::object::Object;
+use kybern_apiserver::own_routes::ADMIN_GROUP;
+use kybern_apiserver::{ApiServer, PathHandler, PathResponse, WeakApiServer};
+use kybern_authn::tls;
+use kybern_client::http::HttpConfig;
+use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_config::SnapshotConfig;
+use kybern_health::ServerState;
+use kybern_health::overview::{MANIFESTS, NamedList, Unchecked, required_lists, summarize};
+use kybern_json::{Value, json};
+use kybern_raftstore::node::RaftStore;
+use kybern_raftstore::store::Store;
+use prometheus_client::metrics::gauge::Gauge;
+use serde::Deserialize;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+/// The URL path of the overview.
+pub(super) const PATH: &str = "/kybern/v1/overview";
+
+/// The annotation of the namespace kube-system that names the cluster.
+const CLUSTER_NAME_ANNOTATION: &str = "kybern.io/cluster-name";
+/// The user agent of the overview's reads in the audit log.
+const USER_AGENT: &str = "kybern-overview";
+/// Maximum number of overviews that a server computes at once.
+const MAX_CONCURRENT: usize = 2;
+/// How long a request waits for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a quorum. This is longer than a leader election takes.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OverviewRequest {
+    /// Empty for all namespaces.
+    #[serde(default)]
+    namespace: String,
+}
+
+/// Handles the requests for the overview.
+pub(super) struct OverviewHandler {
+    /// Provides this server's store, certificates, clock and name.
+    source: Arc<SnapshotSource>,
+    snapshot_settings: watch::Receiver<Option<SnapshotConfig>>,
+    last_snapshot_time: Gauge,
+    /// Weak, because the API server owns this handler.
+    api: OnceLock<WeakApiServer>,
+    permits: Arc<Semaphore>,
+}
+
+impl OverviewHandler {
+    pub(super) fn new(
+        source: Arc<SnapshotSource>,
+        snapshot_settings: watch::Receiver<Option<SnapshotConfig>>,
+        last_snapshot_time: Gauge,
+    ) -> Self {
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
+        Self { source, snapshot_settings, last_snapshot_time, api: OnceLock::new(), permits }
+    }
+
+    /// Sets the API server from which objects are read.
+    pub(super) fn set_api(&self, api: &ApiServer) {
+        self.api.set(api.downgrade()).ok();
+    }
+
+    /// Asks each server whether it is ready.
+    async fn probe_servers(&self, store: &RaftStore) -> Result<Vec<ServerState>, Status> {
+        let (identity, trust) = self.source.manager.relay_credentials.clone();
+        let tls = tls::client(trust, Some(identity)).map_err(|error| Status::internal(error.to_string()))?;
+        let connection = HttpConfig::new(Vec::new(), Arc::new(tls));
+        let probes: Vec<_> =
+            list_servers(store).into_iter().map(|entry| ServerState::probe(&connection, entry)).collect();
+        Ok(join_all(probes).await)
+    }
+
+    /// Describes this server's last scheduled snapshot.
+    fn describe_backup(&self) -> Value {
+        let seconds = Some(self.last_snapshot_time.get()).filter(|seconds| *seconds > 0);
+        let last_time = seconds.and_then(|seconds| Timestamp::from_second(seconds).ok()).map(rfc3339);
+        let is_scheduled = self.snapshot_settings.borrow().is_some();
+        json!({"server": self.source.server, "isScheduled": is_scheduled, "lastTime": last_time})
+    }
+}
+
+#[async_trait::async_trait]
+impl PathHandler for OverviewHandler {
+    async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
+        let namespace = parse_namespace(&body)?;
+        let unavailable = |message: &str| Status::new(Reason::ServiceUnavailable, message);
+        let running = self.api.get().and_then(WeakApiServer::upgrade).zip(self.source.store.upgrade());
+        let (api, store) = running.ok_or_else(|| unavailable("the server is stopping"))?;
+        let reader = Reader { api, user: Arc::new(user.clone()) };
+        let has_quorum = matches!(timeout(QUORUM_TIMEOUT, store.read_barrier()).await, Ok(Ok(_)));
+        let may_list_servers = reader.may_list_servers().await;
+        if !has_quorum && !may_list_servers {
+            return Err(unavailable("the cluster is not available: its servers have no quorum"));
+        }
+        let servers = if may_list_servers { Some(self.probe_servers(&store).await?) } else { None };
+        let permit = timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned()).await.ok().and_then(Result::ok);
+        let permit = permit.ok_or_else(|| Status::too_many_requests("the server is busy with other overviews", 15))?;
+        let mut lists: Vec<NamedList> = Vec::new();
+        for (name, resource, selection) in required_lists(&namespace) {
+            let objects = if !has_quorum {
+                Err(Unchecked::Unavailable)
+            } else if name == MANIFESTS && !may_list_servers {
+                // Manifests are compared between the servers.
+                Err(Unchecked::Forbidden)
+            } else {
+                reader.list(&resource, &selection).await
+            };
+            lists.push((name, objects));
+        }
+        let now = self.source.clock.now();
+        // The task holds the permit, because it keeps running if the client disconnects.
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            summarize(now, has_quorum, servers, lists)
+        });
+        let mut overview = task.await.map_err(|error| Status::internal(error.to_string()))?;
+        overview["clusterName"] = cluster_name(&reader.api).into();
+        overview["backup"] = may_list_servers.then(|| self.describe_backup()).into();
+        Ok(overview.to_string().into_bytes().into())
+    }
+}
+
+fn parse_namespace(body: &[u8]) -> Result<String, Status> {
+    let OverviewRequest { namespace } =
+        kybern_json::from_slice::<OverviewRequest>(body).map_err(|error| Status::bad_request(error.to_string()))?;
+    if !namespace.is_empty() && !names::label(&namespace).is_empty() {
+        return Err(Status::bad_request("the name of the namespace is not valid"));
+    }
+    Ok(namespace)
+}
+
+fn cluster_name(api: &ApiServer) -> Option<String> {
+    let namespace = api.lister().get("", "namespaces", "", "kube-system")?.tree().ok()?;
+    namespace["metadata"]["annotations"][CLUSTER_NAME_ANNOTATION].as_str().map(str::to_owned)
+}
+
+/// Reads from the API server as one user.
+struct Reader {
+    api: ApiServer,
+    user: Arc<UserInfo>,
+}
+
+impl Reader {
+    /// Returns true if the user has the permission that `kybern server list` needs.
+    async fn may_list_servers(&self) -> bool {
+        let attributes = Attributes {
+            user: self.user.clone(),
+            verb: "update".into(),
+            group: ADMIN_GROUP.into(),
+            resource: "servers".into(),
+            ..Attributes::default()
+        };
+        self.api.is_allowed(attributes).await
+    }
+
+    async fn list(&self, resource: &Resource, selection: &Selection) -> Result<Vec<Object>, Unchecked> {
+        let attributes = Attributes {
+            user: self.user.clone(),
+            verb: "list".into(),
+            group: resource.group.clone(),
+            version: resource.version.clone(),
+            resource: resource.plural.clone(),
+            namespace: selection.namespace.clone(),
+            field_selector: selection.fields.clone(),
+            label_selector: selection.labels.clone(),
+            ..Attributes::default()
+        };
+        // The list itself is authorized too. Asking first keeps requests that the user never made out of the audit
+        // log's denials.
+        if !self.api.is_allowed(attributes).await {
+            return Err(Unchecked::Forbidden);
+        }
+        let transport = self.api.transport(UserInfo::clone(&self.user), USER_AGENT);
+        match transport.list(resource, selection).await {
+            Ok(list) => Ok(list.items),
+            Err(status) if status.reason == Reason::Forbidden => Err(Unchecked::Forbidden),
+            Err(_) => Err(Unchecked::Unavailable),
+        }
+    }
+}
