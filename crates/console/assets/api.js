@@ -5,6 +5,12 @@ import { currentToken } from './session.js';
 /** The name under which the API server records the fields that this page changes. */
 export const FIELD_MANAGER = 'kybern-console';
 
+/** A path that every user may read, and the milliseconds between requests for it while the connection is lost. */
+const PROBE_PATH = '/version';
+const PROBE_INTERVAL = 2000;
+/** Milliseconds after which a request without a response fails. */
+const RESPONSE_TIMEOUT = 40_000;
+
 /** A rejected or failed request. The code is 0 if the server was not reached. */
 export class ApiError extends Error {
   constructor(code, message, reason = '') {
@@ -21,6 +27,29 @@ export function onUnauthorized(observer) {
   observers.add(observer);
 }
 
+const connectionObservers = new Set();
+let isConnected = true;
+
+/** Calls `observer` with an error when the server can no longer be reached, and with null when it answers again. */
+export function onConnectionChange(observer) {
+  connectionObservers.add(observer);
+}
+
+function reportConnection(error) {
+  if (isConnected === !error) return;
+  isConnected = !error;
+  connectionObservers.forEach((observer) => observer(error));
+  if (error) probeConnection();
+}
+
+/** Asks the server until it answers, because the current view may make no requests of its own. */
+function probeConnection() {
+  setTimeout(async () => {
+    if (!isConnected && !document.hidden) await send(PROBE_PATH).catch(() => {});
+    if (!isConnected) probeConnection();
+  }, PROBE_INTERVAL);
+}
+
 /** Sends a request. Throws an ApiError unless it succeeds. */
 export async function send(path, options = {}) {
   const { method = 'GET', accept = 'application/json', type = 'application/json', body, signal } = options;
@@ -29,13 +58,25 @@ export async function send(path, options = {}) {
   if (token) headers.Authorization = `Bearer ${token}`;
   if (body !== undefined) headers['Content-Type'] = type;
   // Responses are not cached on disk, unless the caller allows it because they contain no secrets.
-  const request = { method, headers, body, signal, cache: options.cache ?? 'no-store' };
+  const timeout = new AbortController();
+  const timer = setTimeout(() => timeout.abort(), RESPONSE_TIMEOUT);
+  const either = signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal;
+  const request = { method, headers, body, signal: either, cache: options.cache ?? 'no-store' };
   const response = await fetch(path, request).catch((error) => {
-    throw signal?.aborted ? error : new ApiError(0, 'The server cannot be reached.');
-  });
+    if (signal?.aborted) throw error;
+    const unreachable = new ApiError(0, 'The server cannot be reached.');
+    reportConnection(unreachable);
+    throw unreachable;
+  }).finally(() => clearTimeout(timer));
+  // A proxy serves the page's files itself, so they say nothing about the cluster.
+  if (response.ok && !path.startsWith('/console/')) reportConnection(null);
   if (response.ok) return response;
   const text = await response.text().catch(() => '');
   const error = toError(response.status, text);
+  // A proxy that has lost the cluster answers like a single API that is down. The probe tells them apart.
+  const isUnavailable = [502, 503, 504].includes(error.code);
+  if (path === PROBE_PATH) reportConnection(isUnavailable ? new ApiError(0, 'The cluster cannot be reached.') : null);
+  else if (isUnavailable && isConnected) send(PROBE_PATH).catch(() => {});
   if (error.code === 401) observers.forEach((observer) => observer(error));
   throw error;
 }
@@ -59,6 +100,11 @@ export async function getJson(path, options) {
 /** Sends an object with a method other than GET, and returns the response. */
 export async function sendJson(method, path, object, type) {
   return getJson(path, { method, type, body: JSON.stringify(object) });
+}
+
+/** Changes an object with a JSON merge patch. */
+export function patch(path, change) {
+  return sendJson('PATCH', withQuery(path, { fieldManager: FIELD_MANAGER }), change, 'application/merge-patch+json');
 }
 
 /** Returns the path of a resource, or of an object or its subresource. */

@@ -1,27 +1,44 @@
-// All resources that the cluster serves, custom ones included.
+// All resources that the cluster serves, or only the custom ones, with the number of their objects.
 
-import { el } from './dom.js';
+import { countObjects } from './counts.js';
+import { el, throttle } from './dom.js';
 import { tableView } from './list.js';
-import { allResources } from './resources.js';
-import { href, listPath } from './router.js';
+import { isCustom, listRoute, resourceKey, sectionOf } from './navigation.js';
+import { listableResources } from './resources.js';
+import { href } from './router.js';
 import { heading } from './ui.js';
+import { forEachLimited } from './watch.js';
 
-export async function showApis(main, { query }, signal) {
-  const resources = await allResources({ skipCache: true });
+export async function showApis(main, { path, query }, signal) {
+  const isCustomOnly = path[0] === 'custom';
+  const title = isCustomOnly ? 'Custom resources' : 'All resources';
+  const resources = (await listableResources({ skipCache: true })).filter((resource) => !isCustomOnly || isCustom(resource));
   if (signal.aborted) return;
-  const view = tableView('Resources', ({ group, plural }) => `${group}/${plural}`, query.get('q') ?? '');
-  const ns = query.get('ns');
+  const view = tableView(title, resourceKey, query.get('q') ?? '', 'The cluster has no custom resources.');
+  const ns = query.get('ns') ?? '';
+  const counts = new Map();
+  const count = (resource) => counts.get(resource) ?? '';
+  const sectionTitle = (resource) => (sectionOf(resource).path[0] === 'api' ? '' : sectionOf(resource).title);
   view.table.setColumns([
     {
       title: 'Kind',
       text: ({ kind }) => kind,
-      cell: (resource) => el('a', { href: href(listPath(resource), { ns }) }, resource.kind),
+      cell: (resource) => el('a', { href: href(listRoute(resource), { ns }) }, resource.kind),
     },
-    { title: 'Resource', text: ({ plural }) => plural },
-    { title: 'Group', text: ({ group, version }) => (group ? `${group}/${version}` : version) },
-    { title: 'In namespaces', text: ({ isNamespaced }) => (isNamespaced ? 'yes' : 'no'), isMinor: true },
+    {
+      title: 'Objects',
+      text: (resource) => (count(resource) === 'forbidden' ? 'no access' : count(resource)),
+      sort: (resource) => -count(resource) || 0,
+    },
+    ...(isCustomOnly ? [] : [{ title: 'Section', text: sectionTitle, isMinor: true }]),
+    { title: 'API version', text: ({ group, version }) => (group ? `${group}/${version}` : version), isMinor: true },
+    { title: 'Scope', text: ({ isNamespaced }) => (isNamespaced ? 'Namespace' : 'Cluster'), isMinor: true },
   ]);
-  const listable = resources.filter(({ isPreferred, verbs }) => isPreferred && verbs.includes('list'));
-  view.update({ items: new Map(listable.map((resource) => [resource, resource])), error: null });
-  main.append(heading('Resources', ' ', view.count), view.toolbar, view.table.node);
+  view.update({ items: new Map(resources.map((resource) => [resource, resource])), isComplete: true });
+  view.appendTo(main, heading(title));
+  const refresh = throttle(() => view.table.refresh(), 250);
+  forEachLimited(resources.toSorted((a, b) => (a.kind < b.kind ? -1 : 1)), async (resource) => {
+    counts.set(resource, await countObjects(resource, ns, signal));
+    refresh();
+  }, signal);
 }

@@ -1,53 +1,77 @@
-// A line chart of the last hour.
+// Area charts of CPU and memory usage. The time axis covers the samples that exist, up to an hour.
 
 import { el, svg } from './dom.js';
-import { formatBytes, formatCores, formatDuration } from './format.js';
-import { RETENTION_PERIOD, SAMPLE_INTERVAL } from './usage.js';
+import { formatBytes, formatCpu } from './format.js';
 
 const WIDTH = 600;
-const HEIGHT = 80;
-/** A longer gap between two samples breaks the line, because the page was hidden during that time. */
-const MAX_GAP = 3 * SAMPLE_INTERVAL;
+const HEIGHT = 100;
+/** Samples that are more than this many intervals apart are not joined. */
+const MAX_GAP = 2.5;
 
-/** Returns the `d` attribute of an SVG path through `[time, value]` pairs. The x-axis covers the hour up to `now`. */
-export function linePath(points, yMax, now) {
-  let previous = -Infinity;
-  return points.map(([time, value]) => {
-    const x = (1 - (now - time) / RETENTION_PERIOD) * WIDTH;
-    const y = HEIGHT - (Math.min(value, yMax) / yMax) * HEIGHT;
-    const command = time - previous > MAX_GAP ? 'M' : 'L';
-    previous = time;
-    return `${command}${x.toFixed(1)} ${y.toFixed(1)}`;
-  }).join('');
+/** Returns the top of a y-axis: a round number of at least `peak`. `base` is 1000 for cores and 1024 for bytes. */
+export function axisTop(peak, base) {
+  if (!(peak > 0)) return base === 1024 ? base ** 2 : 1 / base;
+  const unit = base ** Math.floor(Math.log(peak) / Math.log(base));
+  return unit * [1, 2, 4, 6, 10, 20, 40, 60, 100, 200, 400, 600, base].find((step) => step * unit >= peak * 0.999);
+}
+
+/** Returns the runs of `[x, y]` positions for `[time, value]` pairs. A single pair is drawn across the whole width. */
+export function linePoints(points, yMax, interval) {
+  const y = (value) => HEIGHT - (Math.min(value, yMax) / yMax) * HEIGHT;
+  if (points.length === 1) return [[[0, y(points[0][1])], [WIDTH, y(points[0][1])]]];
+  const [start, end] = [points[0][0], points.at(-1)[0]];
+  const runs = [];
+  points.forEach(([time, value], index) => {
+    if (index === 0 || time - points[index - 1][0] > MAX_GAP * interval) runs.push([]);
+    runs.at(-1).push([((time - start) / (end - start)) * WIDTH, y(value)]);
+  });
+  return runs;
 }
 
 /** Returns CPU and memory charts, or none if there are no samples. Limits are in cores and bytes; 0 means none. */
-export function usageCharts(samples, cpuLimit, memoryLimit) {
+export function usageCharts({ samples, interval }, cpuLimit, memoryLimit) {
   if (samples.length === 0) return [];
-  const cpuPoints = samples.map(([time, cores]) => [time, cores]);
-  const memoryPoints = samples.map(([time, , bytes]) => [time, bytes]);
+  const points = (index) => samples.map((sample) => [sample[0], sample[index]]);
   return [
-    chart({ title: 'CPU', points: cpuPoints, limit: cpuLimit, format: formatCores }),
-    chart({ title: 'Memory', points: memoryPoints, limit: memoryLimit, format: formatBytes }),
+    chart({ title: 'CPU', points: points(1), interval, limit: cpuLimit, format: formatCpu, base: 1000 }),
+    chart({ title: 'Memory', points: points(2), interval, limit: memoryLimit, format: formatBytes, base: 1024 }),
   ];
 }
 
-/**
- * Returns a figure with the title, the current value and the line. `limit` is the top of the y-axis, if it is known;
- * `format(value)` returns the text of a value.
- */
-export function chart({ title, points, limit, format }, now = Date.now()) {
-  const values = points.map(([, value]) => value);
-  const peak = Math.max(0, ...values);
-  const yMax = limit || peak * 1.2 || 1;
-  const current = values.length > 0 ? format(values.at(-1)) : 'not known yet';
-  const text = limit ? `${current} of ${format(limit)}` : current;
-  const label = `${title}: ${text}. Highest: ${format(peak)}.`;
-  const peakText = points.length > 1
-    && `at most ${format(peak)} in the last ${formatDuration((now - points[0][0]) / 1000)}`;
-  return el('figure', { class: 'chart' },
-    el('figcaption', {}, el('strong', {}, title), ` ${text} `, el('small', {}, peakText)),
-    svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
-      svg('path', { d: linePath(points, yMax, now), 'vector-effect': 'non-scaling-stroke' })),
-    el('div', { class: 'axis', 'aria-hidden': 'true' }, el('span', {}, 'an hour ago'), el('span', {}, 'now')));
+function clock(time, hasSeconds) {
+  return new Date(time).toLocaleTimeString([], { timeStyle: hasSeconds ? 'medium' : 'short' });
+}
+
+function chart({ title, points, interval, limit, format, base }) {
+  const peak = Math.max(...points.map(([, value]) => value));
+  const yMax = limit * 1.1 >= peak && limit > 0 ? Math.min(limit, axisTop(peak * 1.1, base)) : axisTop(peak * 1.1, base);
+  const [[start], [end, current]] = [points[0], points.at(-1)];
+  const share = limit > 0 && `${Math.round((current / limit) * 100)}% of ${format(limit)}`;
+  const runs = linePoints(points, yMax, interval);
+  const trace = (run) => run.map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`).join('L');
+  const line = runs.map((run) => `M${trace(run)}h0`).join('');
+  const area = runs.map((run) => `M${run[0][0].toFixed(1)} ${HEIGHT}L${trace(run)}V${HEIGHT}z`).join('');
+  const pointer = el('div', { class: 'pointer' }, el('span'));
+  const onpointermove = ({ clientX, currentTarget }) => {
+    const { left, width } = currentTarget.getBoundingClientRect();
+    const wanted = start + ((clientX - left) / width) * (end - start);
+    const [time, value] = points.reduce((a, b) => (Math.abs(a[0] - wanted) < Math.abs(b[0] - wanted) ? a : b));
+    const position = (time - start) / (end - start) || 0;
+    pointer.style.left = `${position * 100}%`;
+    pointer.classList.toggle('flipped', position > 0.5);
+    pointer.firstChild.textContent = `${format(value)} at ${clock(time, true)}`;
+  };
+  const label = `${title}: ${format(current)}. Highest since ${clock(start)}: ${format(peak)}.`;
+  const isShort = end - start < 180_000;
+  const times = start === end ? ['Recording starts now'] : [start, (start + end) / 2, end].map((at) => clock(at, isShort));
+  return el('figure', { class: `card chart ${title.toLowerCase()}` },
+    el('figcaption', {}, el('span', {}, title), el('strong', {}, format(current)), el('small', {}, share)),
+    el('div', { class: 'y-axis', 'aria-hidden': 'true' },
+      [format(yMax), format(yMax / 2), '0'].map((text) => el('span', {}, text))),
+    el('div', { class: 'plot', onpointermove },
+      svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
+        svg('path', { class: 'grid', d: [0, HEIGHT / 2, HEIGHT].map((y) => `M0 ${y}H${WIDTH}`).join('') }),
+        svg('path', { class: 'area', d: area }), svg('path', { class: 'line', d: line })),
+      pointer),
+    el('div', { class: 'x-axis', 'aria-hidden': 'true' }, times.map((text) => el('span', {}, text))));
 }

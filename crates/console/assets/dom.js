@@ -31,6 +31,28 @@ function isMissing(value) {
   return value === undefined || value === null || value === false;
 }
 
+/**
+ * Replaces the children of `parent`, unless they look the same. This keeps the focus, the selection and expanded
+ * sections while a view is updated. The new children must not depend on event listeners of their own.
+ */
+export function render(parent, ...children) {
+  const next = el('div', {}, ...children);
+  const expanded = new Map([...parent.querySelectorAll('details')].map((old) => [old.firstChild.textContent, old.open]));
+  for (const details of next.querySelectorAll('details')) {
+    details.open = expanded.get(details.firstChild.textContent) ?? details.open;
+  }
+  const [oldNodes, newNodes] = [[...parent.childNodes], [...next.childNodes]];
+  const focusedLink = parent.contains(document.activeElement) && document.activeElement.href;
+  oldNodes.slice(newNodes.length).forEach((old) => old.remove());
+  newNodes.forEach((node, index) => {
+    if (!oldNodes[index]) parent.append(node);
+    else if (!oldNodes[index].isEqualNode(node)) oldNodes[index].replaceWith(node);
+  });
+  if (focusedLink && !parent.contains(document.activeElement)) {
+    [...parent.querySelectorAll('a')].find(({ href }) => href === focusedLink)?.focus({ preventScroll: true });
+  }
+}
+
 /** Returns the time since a timestamp as an element, which `refreshTimes` keeps up to date. */
 export function relativeTime(timestamp) {
   if (!timestamp) return '';

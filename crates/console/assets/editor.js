@@ -1,13 +1,18 @@
 // Shows and edits an object as YAML. The server generates and parses the YAML, validates a change without storing it
 // (dry run), and rejects a change that is based on an old version. Concurrent changes by others are merged.
 
+import { isAllowed } from './access.js';
 import { FIELD_MANAGER, apiPath, send, warnings, withQuery } from './api.js';
-import { diff, merge } from './diff.js';
+import { CodeEditor, diffView } from './code.js';
+import { merge } from './diff.js';
 import { el } from './dom.js';
-import { button, errorMessage } from './ui.js';
+import { readDraft, saveDraft } from './drafts.js';
+import { icon } from './icons.js';
+import { button, download, errorMessage, notice } from './ui.js';
 
 const YAML = 'application/yaml';
-const DIFF_CLASSES = { '+': 'added', '-': 'removed' };
+/** The number of attempts at a write while only the status of the object keeps changing. */
+const MAX_ATTEMPTS = 5;
 
 /** Removes the managed fields, which only the server changes. The server keeps them if an update omits them. */
 export function withoutManagedFields(yaml) {
@@ -28,90 +33,118 @@ export function withVersion(yaml, version) {
   return yaml.replace(/^( +resourceVersion: *).*$/m, (_, key) => `${key}"${version}"`);
 }
 
-export function showEditor({ main, apiResource, object, signal }) {
+function versionOf(yaml) {
+  return /^ +resourceVersion: *["']?([^"'\n]*)/m.exec(yaml)?.[1] ?? '';
+}
+
+/** Removes the parts that change without anybody editing the object: its status, version and generation. */
+export function withoutStatus(yaml) {
+  return yaml.replace(/^status:.*\n?(?:[ -].*\n?|\n)*/m, '').replace(/^ {2}(resourceVersion|generation): .*\n/gm, '');
+}
+
+export async function showEditor({ main, apiResource, object, signal }) {
   const { name, namespace } = object.metadata;
   const path = apiPath(apiResource, namespace, name);
-  const canEdit = apiResource.verbs.includes('update');
-  const text = el('textarea', {
-    class: 'yaml', spellcheck: 'false', wrap: 'off', 'aria-label': `YAML of ${name}`, readonly: !canEdit,
-  });
+  const canEdit = apiResource.verbs.includes('update') && await isAllowed('update', apiResource, { name, namespace });
+  const text = new CodeEditor(`YAML of ${name}`);
   const message = el('div', { role: 'status' });
-  const preview = el('pre', { class: 'diff', 'aria-label': 'Changes' });
+  const preview = el('div', { class: 'preview' });
   const review = button('Review changes', () => run(reviewChanges), { class: 'main' });
   const save = button('Save', () => run(saveChanges), { class: 'main', hidden: true });
+  const reset = button('Read again', () => run(load));
   /** The server's version of the text, on which the user's changes are based. */
   let base = '';
 
   const run = async (action) => {
-    review.disabled = save.disabled = true;
+    // What is typed during a request would be overwritten by its result.
+    review.disabled = save.disabled = text.input.readOnly = true;
     try {
       await action();
     } catch (error) {
-      if (!signal.aborted) await handleError(error).catch((next) => showMessage(errorMessage(next)));
+      if (!signal.aborted) await handleError(error).catch((next) => message.replaceChildren(errorMessage(next)));
     }
     review.disabled = save.disabled = false;
-  };
-  const put = (dryRun) => {
-    const url = withQuery(path, { fieldValidation: 'Strict', fieldManager: FIELD_MANAGER, dryRun });
-    return send(url, { method: 'PUT', type: YAML, accept: YAML, body: text.value, signal });
+    text.input.readOnly = !canEdit;
+    if (action !== load) (save.hidden ? review : save).focus();
   };
   const read = async () => withoutManagedFields(await (await send(path, { accept: YAML, signal })).text());
-  const showMessage = (...parts) => message.replaceChildren(...parts);
+  const showMessage = (tone, ...parts) => message.replaceChildren(notice(tone, ...parts));
 
-  async function load() {
-    base = await read();
-    text.value = base;
-    hidePreview();
-    showMessage(canEdit ? '' : 'This resource cannot be changed.');
+  /** Sends the text. A newer version of the object is no conflict if its controllers have only updated the status. */
+  async function put(dryRun) {
+    const url = withQuery(path, { fieldValidation: 'Strict', fieldManager: FIELD_MANAGER, dryRun });
+    let body = text.value;
+    for (let attempt = 1; ; attempt += 1) {
+      try {
+        return await send(url, { method: 'PUT', type: YAML, accept: YAML, body });
+      } catch (error) {
+        if (error.reason !== 'Conflict' || attempt === MAX_ATTEMPTS || !apiResource.subresources.includes('status')) throw error;
+        const newest = await read();
+        if (withoutStatus(newest) !== withoutStatus(base)) throw error;
+        body = withVersion(text.value, versionOf(newest));
+      }
+    }
   }
-  /** Hides the diff preview when it no longer matches the text. */
-  function hidePreview() {
+  function setText(newBase, newText) {
+    [base, text.value] = [newBase, newText];
+    onEdit();
+  }
+  /** Keeps the text, and hides the diff preview, which no longer matches it. */
+  function onEdit() {
+    const isChanged = text.value !== base;
+    saveDraft(path, isChanged ? { base, text: text.value } : null);
+    reset.textContent = isChanged ? 'Discard changes' : 'Read again';
     preview.replaceChildren();
-    save.hidden = true;
+    [save.hidden, review.hidden] = [true, false];
+  }
+  async function load() {
+    const newest = await read();
+    setText(newest, newest);
+    message.replaceChildren();
   }
   async function reviewChanges() {
     const response = await put('All');
-    const result = withoutManagedFields(await response.text());
-    const lines = diff(base, result);
-    const diffLine = ([mark, line]) => el('span', { class: DIFF_CLASSES[mark] }, `${mark} ${line}\n`);
-    preview.replaceChildren(...lines.map(diffLine));
-    save.hidden = lines.length === 0;
+    const changes = diffView(withoutStatus(base), withoutStatus(withoutManagedFields(await response.text())));
+    preview.replaceChildren(changes ?? '');
+    [save.hidden, review.hidden] = [!changes, Boolean(changes)];
     const acceptedText = 'The server accepts these changes. Nothing is stored yet.';
-    showMessage(lines.length === 0 ? 'There is nothing to change.' : acceptedText, ...bulletList(warnings(response)));
+    showMessage('info', changes ? acceptedText : 'There is nothing to change.', bulletList(warnings(response)));
   }
   async function saveChanges() {
     const response = await put('');
-    base = withoutManagedFields(await response.text());
-    text.value = base;
-    hidePreview();
-    showMessage('Saved.', ...bulletList(warnings(response)));
+    const saved = withoutManagedFields(await response.text());
+    setText(saved, saved);
+    showMessage('good', 'Saved.', bulletList(warnings(response)));
   }
   /** Shows an error. After a conflict, merges in the changes made by others. */
   async function handleError(error) {
-    hidePreview();
-    if (error.reason !== 'Conflict') return showMessage(errorMessage(error));
+    if (base) onEdit();
+    if (error.reason !== 'Conflict') return message.replaceChildren(errorMessage(error));
     const newest = await read();
     const merged = merge(base, text.value, newest);
-    const version = /^ +resourceVersion: *["']?([^"'\n]*)/m.exec(newest)?.[1] ?? '';
     if (merged !== null) {
-      [base, text.value] = [newest, merged];
-      const notice = 'Somebody else has changed this object. The text now has their changes, too. Review it again.';
-      return showMessage(notice);
+      setText(newest, merged);
+      return showMessage('warning', 'Somebody else has changed this object. The text now has their changes, too. Review it again.');
     }
     const overwrite = button('Keep mine', () => {
-      [base, text.value] = [newest, withVersion(text.value, version)];
-      showMessage('Review your changes again: they undo those of others.');
+      setText(newest, withVersion(text.value, versionOf(newest)));
+      showMessage('warning', 'Review your changes again: they undo those of others.');
     });
-    const discard = button('Discard mine', () => run(load));
-    return showMessage('Somebody else has changed the same lines meanwhile. ', overwrite, discard);
+    preview.replaceChildren(diffView(withoutStatus(base), withoutStatus(newest)) ?? '');
+    return showMessage('warning', el('p', {}, 'Somebody else has changed the same lines meanwhile. These are their changes.'),
+      el('div', { class: 'actions' }, overwrite, button('Discard mine', () => run(load))));
   }
 
-  text.addEventListener('input', hidePreview);
+  text.input.addEventListener('input', onEdit);
   main.append(
-    el('div', { class: 'toolbar' }, canEdit && review, canEdit && save, button('Read again', () => run(load))),
-    message, preview, text,
+    el('div', { class: 'toolbar' }, canEdit ? [review, save] : el('span', { class: 'badge' }, 'Read-only'), reset,
+      button([icon('download'), 'Download'], () => download(`${name}.yaml`, text.value), { class: 'end' })),
+    message, preview, text.node,
   );
-  run(load);
+  const draft = readDraft(path);
+  if (!draft) return run(load);
+  setText(draft.base, draft.text);
+  return showMessage('info', 'These are your unsaved changes from before.');
 }
 
 function bulletList(texts) {

@@ -1,59 +1,60 @@
 // Lists events, newest first.
 
 import { apiPath } from './api.js';
-import { el, relativeTime, throttle } from './dom.js';
+import { el, relativeTime, render, throttle } from './dom.js';
 import { formatAge } from './format.js';
+import { lastSeen } from './health.js';
 import { namespaceColumn, tableView } from './list.js';
+import { EVENTS } from './resources.js';
 import { href, referencePath } from './router.js';
-import { heading, statusText } from './ui.js';
+import { card, errorMessage, heading, statusText } from './ui.js';
 import { followList, keyOf } from './watch.js';
 
-const EVENTS = { group: '', version: 'v1', plural: 'events' };
+const MAX_OBJECT_EVENTS = 200;
+const NO_EVENTS = 'There are no recent events.';
 
-/** Returns the time at which an event was last seen. */
-export function lastSeen({ series, lastTimestamp, eventTime, firstTimestamp, metadata }) {
-  return series?.lastObservedTime || lastTimestamp || eventTime || firstTimestamp || metadata.creationTimestamp || '';
-}
-
-function columns({ hasObject, hasNamespace }) {
-  const objectName = ({ involvedObject: { kind = '', name = '' } }) => `${kind} ${name}`;
-  return [
-    {
-      title: 'Last seen',
-      text: (event) => formatAge(lastSeen(event)),
-      sort: (event) => -Date.parse(lastSeen(event)) || 0,
-      cell: (event) => relativeTime(lastSeen(event)),
-    },
-    {
-      title: 'Reason',
-      text: ({ reason }) => reason ?? '',
-      cell: ({ reason, type }) => statusText(reason ?? '', type === 'Warning' && 'bad'),
-    },
-    ...(hasObject ? [{
-      title: 'Object',
-      text: objectName,
-      cell: (event) => el('a', { href: href(referencePath(event.involvedObject)) }, objectName(event)),
-    }] : []),
-    ...(hasNamespace ? [{ ...namespaceColumn(), isMinor: true }] : []),
-    { title: 'Message', text: ({ message }) => message ?? '' },
-    { title: 'Count', text: ({ series, count }) => series?.count ?? count ?? 1, isMinor: true },
-  ];
-}
+const age = (event) => -Date.parse(lastSeen(event)) || 0;
+const occurrences = ({ series, count }) => series?.count ?? count ?? 1;
+const reasonText = ({ reason, type }) => statusText(reason ?? '', type === 'Warning' && 'warning');
 
 export function showEvents(main, { query }, signal) {
   const namespace = query.get('ns') ?? '';
-  const view = tableView('Events', keyOf, query.get('q') ?? '');
-  view.table.setColumns(columns({ hasObject: true, hasNamespace: !namespace }));
+  const view = tableView('Events', keyOf, query.get('q') ?? '', NO_EVENTS);
+  const objectName = ({ involvedObject: { kind = '', name = '' } }) => `${kind} ${name}`;
+  view.table.setColumns([
+    {
+      title: 'Object',
+      text: objectName,
+      cell: (event) => el('a', { href: href([...referencePath(event.involvedObject), 'events']) }, objectName(event)),
+    },
+    ...(namespace ? [] : [namespaceColumn()]),
+    { title: 'Reason', text: ({ reason, type }) => `${reason ?? ''} (${type})`, cell: reasonText, extraWidth: -6 },
+    { title: 'Message', text: ({ message }) => message ?? '', isMinor: true, isFlexible: true },
+    { title: 'Count', text: occurrences, isMinor: true },
+    {
+      title: 'Seen',
+      text: (event) => formatAge(lastSeen(event)),
+      sort: age,
+      cell: (event) => relativeTime(lastSeen(event)),
+      isMinor: true,
+    },
+  ], { column: namespace ? 4 : 5, isDescending: false });
   const list = followList(apiPath(EVENTS, namespace), { signal, onchange: throttle(() => view.update(list), 250) });
-  main.append(heading('Events', ' ', view.count), view.toolbar, view.message, view.table.node);
+  view.appendTo(main, heading('Events'));
 }
 
 /** Shows the events for an object. Events for cluster-scoped objects are in the `default` namespace. */
 export function showObjectEvents({ main, apiResource: { kind }, object: { metadata: { name, namespace } }, signal }) {
-  const view = tableView('Events', keyOf, '');
-  view.table.setColumns(columns({ hasObject: false, hasNamespace: false }));
-  const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${name}`;
-  const path = apiPath(EVENTS, namespace ?? 'default');
-  const list = followList(path, { query: { fieldSelector }, signal, onchange: throttle(() => view.update(list), 250) });
-  main.append(el('h2', {}, 'Events ', view.count), view.message, view.table.node);
+  const content = el('div');
+  const update = () => {
+    const events = [...list.items.values()].sort((a, b) => age(a) - age(b)).slice(0, MAX_OBJECT_EVENTS);
+    const rows = events.map((event) => el('li', {},
+      el('div', { class: 'grow' }, reasonText(event), el('p', {}, event.message)),
+      el('small', {}, occurrences(event) > 1 && `${occurrences(event)} times, `, relativeTime(lastSeen(event)), ' ago')));
+    const empty = list.error ? errorMessage(list.error) : el('p', { class: 'empty' }, NO_EVENTS);
+    render(content, rows.length > 0 ? el('ul', { class: 'rows' }, rows) : empty);
+  };
+  const query = { fieldSelector: `involvedObject.kind=${kind},involvedObject.name=${name}` };
+  const list = followList(apiPath(EVENTS, namespace ?? 'default'), { query, signal, onchange: throttle(update, 250) });
+  main.append(card('Events', content));
 }

@@ -49,6 +49,12 @@ export function formatCores(cores) {
   return Number.isFinite(cores) ? String(round(cores)) : '';
 }
 
+/** Returns an amount of CPU with its unit: 250 mCPU below one core, and 1.5 CPU above. */
+export function formatCpu(cores) {
+  if (!Number.isFinite(cores)) return '';
+  return cores < 0.9995 ? `${round(Math.round(cores * 10_000) / 10)} mCPU` : `${formatCores(cores)} CPU`;
+}
+
 function round(number) {
   return Math.abs(number) >= 10 ? Math.round(number) : Number(number.toPrecision(2));
 }

@@ -46,7 +46,10 @@ const NODE_CONDITIONS = {
 
 const SEVERITIES = ['error', 'warning'];
 
-/** Returns the problems, the most severe first. Each has a severity, a sentence and a link. */
+/**
+ * Returns the problems, the most severe first. Each has a severity, a sentence, a link, and `subjects`: the
+ * objects that it is about, as `KIND/NAMESPACE/NAME`.
+ */
 export function findProblems({ nodes = [], pods = [], deployments = [], jobs = [] }, now = Date.now()) {
   const all = [
     ...nodes.flatMap(nodeProblems),
@@ -80,13 +83,13 @@ export function nodeState(node) {
   if (!isReady(node)) return { text: isUnreachable ? 'Does not answer' : 'Not ready', tone: 'bad' };
   const pressures = Object.entries(NODE_CONDITIONS).filter(([type]) => findCondition(node, type)?.status === 'True');
   if (pressures.length > 0) return { text: `Ready, but ${pressures[0][1]}`, tone: 'bad' };
-  return node.spec?.unschedulable ? { text: 'Ready, takes no new pods', tone: '' } : { text: 'Ready', tone: 'good' };
+  return node.spec?.unschedulable ? { text: 'Cordoned', tone: 'warning' } : { text: 'Ready', tone: 'good' };
 }
 
 function nodeProblems(node) {
   const { name } = node.metadata;
   const link = href(objectPath({ group: '', version: 'v1', plural: 'nodes' }, '', name));
-  const problem = (severity, text) => ({ severity, text: `Node ${name} ${text}.`, link });
+  const problem = (severity, text) => ({ severity, text: `Node ${name} ${text}.`, link, subjects: [`Node//${name}`] });
   const ready = findCondition(node, 'Ready');
   if (!isReady(node)) {
     const message = ready?.status === 'Unknown' ? 'does not answer' : `is not ready${messageSuffix(ready?.message)}`;
@@ -104,7 +107,8 @@ function messageSuffix(message) {
 function deploymentProblems(deployment) {
   const { name, namespace } = deployment.metadata;
   const link = href(objectPath({ group: 'apps', version: 'v1', plural: 'deployments' }, namespace, name));
-  const problem = (text) => [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link }];
+  const subjects = [`Deployment/${namespace}/${name}`];
+  const problem = (text) => [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link, subjects }];
   const failure = findCondition(deployment, 'ReplicaFailure');
   if (failure?.status === 'True') return problem(`cannot create pods${messageSuffix(failure.message)}`);
   return findCondition(deployment, 'Progressing')?.status === 'False' ? problem('has stopped rolling out') : [];
@@ -116,7 +120,7 @@ function jobProblems(job) {
   if (failed?.status !== 'True') return [];
   const link = href(objectPath({ group: 'batch', version: 'v1', plural: 'jobs' }, namespace, name));
   const text = `Job ${name} in ${namespace} has failed${messageSuffix(failed.message)}.`;
-  return [{ severity: 'warning', text, link }];
+  return [{ severity: 'warning', text, link, subjects: [`Job/${namespace}/${name}`] }];
 }
 
 /** Returns one problem for all pods of an owner that have the same status. */
@@ -138,13 +142,24 @@ function podGroupProblem({ status, owner, pods }) {
   const fallback = ['warning', `has the status ${status}`, `have the status ${status}`];
   const [severity, singular, plural] = POD_PROBLEMS[status] ?? fallback;
   const [{ metadata: { name, namespace } }] = pods;
-  const resource = { group: '', version: 'v1', plural: 'pods' };
-  if (pods.length === 1) {
-    const link = href(objectPath(resource, namespace, name));
-    return { severity, text: `Pod ${name} in ${namespace} ${singular}.`, link };
-  }
-  const text = `${formatCount(pods.length, 'pod')} of ${owner} in ${namespace} ${plural}.`;
-  return { severity, text, link: href(['r', 'core', 'v1', 'pods'], { ns: namespace, q: owner }) };
+  const link = href(objectPath({ group: '', version: 'v1', plural: 'pods' }, namespace, name));
+  const text = pods.length === 1
+    ? `Pod ${name} in ${namespace} ${singular}.`
+    : `${formatCount(pods.length, 'pod')} of ${owner} in ${namespace} ${plural}.`;
+  return { severity, text, link, subjects: pods.map(({ metadata }) => `Pod/${namespace}/${metadata.name}`) };
+}
+
+/** Returns the state of a row of the pod table as a text and a tone. */
+export function podState(row) {
+  const [, ready, text] = row.cells.map(String);
+  const problem = problemStatus(row);
+  if (problem) return { text, tone: POD_PROBLEMS[problem]?.[0] === 'error' ? 'bad' : 'warning' };
+  return { text, tone: text === 'Running' && isFullyReady(ready) ? 'good' : '' };
+}
+
+/** Returns the time at which an event was last seen. */
+export function lastSeen({ series, lastTimestamp, eventTime, firstTimestamp, metadata }) {
+  return series?.lastObservedTime || lastTimestamp || eventTime || firstTimestamp || metadata.creationTimestamp || '';
 }
 
 /** Returns the name of a pod's workload. For a Deployment, this is the ReplicaSet's name without the hash. */
@@ -192,7 +207,7 @@ export function workloadState(kind, { spec = {}, status = {} }) {
   if (kind === 'CronJob') {
     const active = (status.active ?? []).length;
     if (spec.suspend) return { text: 'suspended', tone: '' };
-    return { text: active > 0 ? `${formatCount(active, 'job')} running` : `next by ${spec.schedule}`, tone: '' };
+    return { text: active > 0 ? `${formatCount(active, 'job')} running` : `on schedule ${spec.schedule}`, tone: '' };
   }
   if (kind === 'Job') {
     const done = findCondition({ status }, 'Complete')?.status === 'True';
@@ -204,5 +219,10 @@ export function workloadState(kind, { spec = {}, status = {} }) {
   const desired = kind === 'DaemonSet' ? status.desiredNumberScheduled ?? 0 : spec.replicas ?? 1;
   const ready = (kind === 'DaemonSet' ? status.numberReady : status.readyReplicas) ?? 0;
   if (desired === 0 && ready === 0) return { text: 'no pods wanted', tone: '' };
-  return { text: `${ready} of ${desired} ready`, tone: ready >= desired ? 'good' : 'bad' };
+  return { text: `${ready} of ${desired} ready`, tone: readinessTone(ready, desired) };
+}
+
+function readinessTone(ready, desired) {
+  if (ready >= desired) return 'good';
+  return ready > 0 ? 'warning' : 'bad';
 }

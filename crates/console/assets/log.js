@@ -1,19 +1,25 @@
-// Shows a container's log. Streaming pauses while the page is hidden, and resumes where it left off.
+// Shows the log of a pod, or the combined log of a workload's pods. Streaming pauses while the page is hidden, and
+// resumes where it left off.
 
-import { apiPath, send, withQuery } from './api.js';
-import { containersOf } from './describe.js';
-import { el } from './dom.js';
-import { stripControlSequences } from './format.js';
-import { button, errorMessage } from './ui.js';
-import { readLines, retryDelay, sleep, visibility } from './watch.js';
+import { apiPath, withQuery } from './api.js';
+import { containersOf, diagnosePod } from './diagnosis.js';
+import { el, render, throttle } from './dom.js';
+import { formatCount, stripControlSequences } from './format.js';
+import { icon } from './icons.js';
+import { LogLines } from './loglines.js';
+import { PODS } from './resources.js';
+import { readLines, sockets } from './stream.js';
+import { podQuery } from './summary.js';
+import { button, download, errorMessage } from './ui.js';
+import { followList, retryDelay, sleep, visibility, watches } from './watch.js';
 
-const PODS = { group: '', version: 'v1', plural: 'pods' };
-/** The number of lines to load at first. */
+/** The number of lines of each container to load at first. */
 const INITIAL_LINES = 1000;
-/** The maximum number of lines that are kept on the page. */
-const MAX_LINES = 10_000;
-/** Distance from the end in pixels within which new lines scroll into view. */
-const AUTOSCROLL_DISTANCE = 30;
+/** The number of containers that are followed at a time. */
+const MAX_STREAMS = 20;
+/** The terminal colours that tell pods apart. */
+const COLOURS = [12, 10, 11, 13, 14, 4, 2, 3, 5, 6];
+const TIMESTAMP = /^\d{4}-\d\d-\d\dT/;
 
 /** Splits a line into its timestamp and its text. */
 export function splitLine(line) {
@@ -32,104 +38,132 @@ export function dropRepeatedLines(lines, last) {
   return first < 0 ? [] : lines.slice(first);
 }
 
-export function showLog({ main, object, signal }) {
-  const { name, namespace } = object.metadata;
-  const containers = containersOf(object);
-  const failing = containers.find(({ status }) => status.state?.waiting?.reason === 'CrashLoopBackOff');
-  const first = failing ?? containers.find(({ isInit }) => !isInit) ?? containers[0];
-  const container = el('select', { 'aria-label': 'Container' }, ...containers.map(({ container: { name: option } }) => (
-    el('option', { selected: option === first.container.name }, option)
-  )));
-  // A container that keeps crashing has usually logged the reason before it exited.
-  const previous = el('input', { type: 'checkbox', checked: Boolean(failing) });
-  const times = el('input', { type: 'checkbox' });
-  const state = el('p', { role: 'status' });
-  const lines = new LogLines();
-  let current = new AbortController();
-  signal.addEventListener('abort', () => current.abort(), { once: true });
-
-  const restart = () => {
-    current.abort();
-    current = new AbortController();
-    lines.clear();
-    const query = { container: container.value, previous: previous.checked && 'true' };
-    readLog(apiPath(PODS, namespace, name, 'log'), query, lines, state, current.signal);
-  };
-  container.addEventListener('change', restart);
-  previous.addEventListener('change', restart);
-  times.addEventListener('change', () => lines.node.classList.toggle('times', times.checked));
-  main.append(
-    el('div', { class: 'toolbar' }, container,
-      el('label', {}, previous, ' Before the last restart'),
-      el('label', {}, times, ' Times'),
-      button('Read again', restart)),
-    lines.node, state,
-  );
-  restart();
+/** Returns what identifies the current run of a container, or undefined if it has not started and so has no log. */
+function runOf({ state, lastState }, isPrevious) {
+  const run = isPrevious ? lastState?.terminated : state?.running ?? state?.terminated ?? lastState?.terminated;
+  return run && `${run.startedAt} ${run.finishedAt}`;
 }
 
-/** Reads a log, and follows it unless it is the log of the previous container instance. */
-async function readLog(path, query, lines, state, signal) {
-  let last = '';
+export function showLog({ main, apiResource: { knownKind }, object, observers, signal }) {
+  const { name, namespace } = object.metadata;
+  const isPod = knownKind === 'Pod';
+  const names = containersOf(isPod ? object : object.spec.template).map(({ container: entry }) => entry.name);
+  const failing = isPod && diagnosePod(object)?.log?.container;
+  const container = el('select', { 'aria-label': 'Container', hidden: names.length < 2 },
+    el('option', { value: '' }, 'All containers'),
+    names.map((option) => el('option', { selected: option === failing }, option)));
+  const previous = el('input', { type: 'checkbox' });
+  const times = el('input', { type: 'checkbox' });
+  const search = el('input', { type: 'search', placeholder: 'Search the log', 'aria-label': 'Search the log' });
+  const [state, message] = [el('small', { role: 'status' }), el('div')];
+  const lines = new LogLines();
+  let pods = isPod ? [object] : [];
+  /** The containers whose logs have been read, by pod and name. */
+  let streams = new Map();
+  let current = new AbortController();
+
+  const showState = () => {
+    const active = [...streams.values()].filter(({ isActive }) => isActive).length;
+    const waiting = [...streams.values()].filter(({ isWaiting }) => isWaiting).length;
+    const following = active === 1 && isPod ? 'Following the log.' : `Following ${formatCount(active, 'container')}.`;
+    const idle = previous.checked ? 'No container has been restarted.' : 'No container has started yet.';
+    render(state, active > 0 ? following : streams.size > 0 ? 'The log ends here.' : idle,
+      waiting > 0 && ` ${waiting} more are left out.`);
+  };
+  const start = async (stream, pod, query) => {
+    const path = apiPath(PODS, namespace, pod.metadata.name, 'log');
+    const report = (error) => render(message, error && errorMessage(error));
+    stream.isActive = true;
+    await readLog(path, query, stream, lines, report, AbortSignal.any([signal, current.signal]));
+    stream.isActive = false;
+    update();
+  };
+  // Starts a stream for each container that has run since its log was last read.
+  const update = throttle(() => {
+    if (signal.aborted) return;
+    const limit = sockets.isEnabled ? MAX_STREAMS : Math.min(MAX_STREAMS, watches.limit);
+    let active = [...streams.values()].filter(({ isActive }) => isActive).length;
+    streams.forEach((stream) => { stream.isWaiting = false; });
+    for (const pod of pods) {
+      for (const { container: { name: containerName }, status } of containersOf(pod)) {
+        const run = runOf(status, previous.checked);
+        if (!run || (container.value && container.value !== containerName)) continue;
+        const key = `${pod.metadata.uid}/${containerName}`;
+        const label = [!isPod && pod.metadata.name, names.length > 1 && !container.value && containerName].filter(Boolean);
+        const source = label.length > 0 ? { name: label.join('/'), colour: COLOURS[streams.size % COLOURS.length] } : undefined;
+        if (!streams.has(key)) streams.set(key, { source, last: '' });
+        const stream = streams.get(key);
+        if (stream.isActive || stream.run === run) continue;
+        stream.isWaiting = active >= limit;
+        if (stream.isWaiting) continue;
+        [stream.run, active] = [run, active + 1];
+        start(stream, pod, { container: containerName, previous: previous.checked && 'true' });
+      }
+    }
+    showState();
+  }, 200);
+  const restart = () => {
+    current.abort();
+    [current, streams] = [new AbortController(), new Map()];
+    lines.clear();
+    render(message);
+    update();
+  };
+  const setPods = (newest) => {
+    pods = newest;
+    update();
+  };
+  if (isPod) {
+    observers.push((pod) => setPods([pod]));
+  } else {
+    const onchange = ({ items, error }) => (error ? render(message, error.code !== 0 && errorMessage(error)) : setPods([...items.values()]));
+    followList(apiPath(PODS, namespace), { query: podQuery(knownKind, object), signal, onchange });
+  }
+  container.addEventListener('change', restart);
+  previous.addEventListener('change', restart);
+  times.addEventListener('change', () => lines.scroller.classList.toggle('times', times.checked));
+  search.addEventListener('input', throttle(() => lines.search(search.value), 150));
+  main.append(
+    el('div', { class: 'toolbar' }, el('label', { class: 'filter' }, icon('search'), search), container,
+      el('label', {}, previous, ' Before the last restart'), el('label', {}, times, ' Times'),
+      button([icon('download'), 'Download'], () => download(`${name}.log`, lines.toText()), { class: 'end' })),
+    message, lines.node, el('div', { class: 'toolbar spread' }, state, lines.count),
+  );
+  if (isPod) update();
+}
+
+/**
+ * Reads a container's log from `stream.last` on, and follows it unless it is the log of the previous run. Calls `report`
+ * with an error that the user should see.
+ */
+async function readLog(path, query, stream, lines, report, signal) {
   let failures = 0;
   while (!signal.aborted) {
     await visibility.waitUntilVisible(signal);
     const visibleSignal = visibility.whileVisible(signal);
-    const since = last ? { sinceTime: last } : { tailLines: INITIAL_LINES };
-    const follow = !query.previous && 'true';
-    let resumeTime = last;
-    state.replaceChildren(follow ? 'Following the log.' : '');
+    let resumeTime = stream.last;
+    const since = resumeTime ? { sinceTime: resumeTime } : { tailLines: INITIAL_LINES };
     try {
-      const url = withQuery(path, { ...query, ...since, follow, timestamps: 'true' });
-      for await (const batch of readLines(await send(url, { accept: '*/*', signal: visibleSignal }))) {
+      const url = withQuery(path, { ...query, ...since, follow: !query.previous && 'true', timestamps: 'true' });
+      for await (const batch of readLines(url, { accept: '*/*', signal: visibleSignal })) {
         const parts = batch.map(splitLine);
         const newLines = resumeTime ? dropRepeatedLines(parts, resumeTime) : parts;
         if (newLines.length === 0) continue;
-        [resumeTime, failures, last] = ['', 0, newLines.at(-1)[0]];
-        lines.append(newLines);
+        if (failures > 0) report(null);
+        [resumeTime, failures] = ['', 0];
+        stream.last = newLines.findLast(([time]) => TIMESTAMP.test(time))?.[0] ?? stream.last;
+        lines.append(newLines.map(([time, text]) => (
+          { time: padTimestamp(time), text: stripControlSequences(text), source: stream.source }
+        )));
       }
-      state.replaceChildren('The log ends here.');
       return;
     } catch (error) {
-      if (signal.aborted) return;
       if (visibleSignal.aborted) continue;
-      state.replaceChildren(errorMessage(error));
-      if (error.code > 0) return;
+      // A pod that is gone or between two runs is not a fault, and a lost connection has its own notice.
+      if (![0, 400, 404].includes(error.code)) report(error);
+      if (error.code > 0 && error.code < 500) return;
     }
     failures += 1;
     await sleep(retryDelay(failures), visibleSignal);
-  }
-}
-
-/** The lines on the page. */
-class LogLines {
-  #batches = [];
-  #count = 0;
-
-  constructor() {
-    this.node = el('div', { class: 'log', tabindex: '0', role: 'log', 'aria-live': 'off', 'aria-label': 'Log' });
-  }
-
-  clear() {
-    this.#batches = [];
-    this.#count = 0;
-    this.node.replaceChildren();
-  }
-
-  append(lines) {
-    const { scrollHeight, scrollTop, clientHeight } = this.node;
-    const isAtEnd = scrollHeight - scrollTop - clientHeight < AUTOSCROLL_DISTANCE;
-    const batch = el('div', {}, ...lines.map(([time, text]) => (
-      el('p', {}, el('time', {}, time), `${stripControlSequences(text)}\n`)
-    )));
-    this.node.append(batch);
-    this.#batches.push([batch, lines.length]);
-    this.#count += lines.length;
-    while (this.#count > MAX_LINES && this.#batches.length > 1) {
-      const [oldest, length] = this.#batches.shift();
-      oldest.remove();
-      this.#count -= length;
-    }
-    if (isAtEnd) this.node.scrollTop = this.node.scrollHeight;
   }
 }

@@ -1,9 +1,10 @@
-// The login page, which also explains how to get a token.
+// The login page, which also explains how to get in.
 
 import { getJson } from './api.js';
 import { el } from './dom.js';
+import { draftTexts } from './drafts.js';
 import { saveCredentials } from './session.js';
-import { button, errorMessage, heading } from './ui.js';
+import { button, download, errorMessage, heading, logo, notice } from './ui.js';
 
 const TOKEN_COMMAND = 'kubectl create token ACCOUNT --duration=8h';
 const ACCOUNT_COMMANDS = [
@@ -18,6 +19,19 @@ const ACCOUNT_COMMANDS = [
 export async function showLogin(main, problem, startSession) {
   const message = el('div', {}, problem && errorMessage(problem));
   const fail = (error) => message.replaceChildren(errorMessage(error));
+  const page = el('div', { class: 'login' }, el('header', {}, logo(), heading('Log in to Kybern')), message, drafts());
+  main.replaceChildren(page);
+  // If the settings cannot be loaded, only token login is offered.
+  const { oidc, local } = await getJson('/console/settings.json').catch(() => ({}));
+  if (local) {
+    page.append(el('p', {}, 'Press Enter in the terminal where ', el('code', {}, 'kybern console'),
+      ' runs, to get a new link.'));
+    return;
+  }
+  if (oidc) {
+    const logIn = () => import('./oidc.js').then(({ beginLogin }) => beginLogin(oidc)).catch(fail);
+    page.append(button(`Log in with ${new URL(oidc.issuer).host}`, logIn, { class: 'main' }));
+  }
   const token = el('input', { type: 'password', id: 'token', required: true, autocomplete: 'off' });
   const submit = (event) => {
     event.preventDefault();
@@ -27,22 +41,24 @@ export async function showLogin(main, problem, startSession) {
       fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
     });
   };
-  const oidcLogin = el('div');
-  main.replaceChildren(el('div', { class: 'login' },
-    heading('Log in'), message, oidcLogin,
+  page.append(
+    el('h2', {}, 'With a kubeconfig'),
+    el('p', {}, 'This command opens the console, already logged in:'), el('pre', {}, 'kybern console'),
+    el('h2', {}, 'With a token'),
     el('form', { onsubmit: submit },
-      el('label', { for: 'token' }, 'Token'), token, el('button', { type: 'submit', class: 'main' }, 'Log in')),
-    el('p', {}, 'This command prints the token of a service account:'), el('pre', {}, TOKEN_COMMAND),
-    el('details', {}, el('summary', {}, 'I have no service account'),
-      el('p', {}, 'An administrator creates one. With "cluster-admin" in place of "view" it may do everything:'),
+      el('label', { for: 'token', class: 'unseen' }, 'Token'), token,
+      el('button', { type: 'submit', class: 'main' }, 'Log in')),
+    el('details', {}, el('summary', {}, 'How do I get one?'),
+      el('p', {}, 'This command prints the token of a service account:'), el('pre', {}, TOKEN_COMMAND),
+      el('p', {}, 'An administrator creates the account. With "cluster-admin" in place of "view" it may do everything:'),
       el('pre', {}, ACCOUNT_COMMANDS)),
-    el('details', {}, el('summary', {}, 'I have a kubeconfig'),
-      el('p', {}, 'Run "kubectl proxy" and open http://127.0.0.1:8001/console. It needs no token.')),
-  ));
+  );
   token.focus();
-  // If the settings cannot be loaded, only token login is offered.
-  const { oidc } = await getJson('/console/settings.json').catch(() => ({}));
-  if (!oidc) return;
-  const logIn = () => import('./oidc.js').then(({ beginLogin }) => beginLogin(oidc)).catch(fail);
-  oidcLogin.append(button(`Log in with ${new URL(oidc.issuer).host}`, logIn, { class: 'main' }));
+}
+
+function drafts() {
+  const texts = draftTexts();
+  const save = () => download('unsaved.yaml', texts.join('\n---\n'));
+  return texts.length > 0
+    && notice('info', el('p', {}, 'Your unsaved text is kept in this tab.'), button('Download it', save));
 }

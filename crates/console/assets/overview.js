@@ -1,75 +1,121 @@
-// The overview: a summary of the cluster's state, and the problems that need attention, most severe first.
+// The overview: whether everything is fine, the problems with their causes, and the cluster's key figures.
 
-import { apiPath, send } from './api.js';
+import { scope } from './access.js';
+import { apiPath, getJson, send } from './api.js';
+import { certificatesCard, nodesCard, serversCard, tiles, warningsCard, workloadsCard } from './cards.js';
 import { usageCharts } from './chart.js';
-import { el, throttle } from './dom.js';
-import { parseQuantity } from './format.js';
+import { el, render, throttle } from './dom.js';
+import { formatCount, parseQuantity } from './format.js';
 import { findProblems, serverProblems, summarize } from './health.js';
-import { errorMessage, heading } from './ui.js';
-import { ALL_NODES, nodeSamples, onNodeSample } from './usage.js';
-import { followList } from './watch.js';
+import { icon } from './icons.js';
+import { ProblemList, mergeProblems } from './problems.js';
+import { EVENTS, NODES, PODS, WORKLOADS } from './resources.js';
+import { chooseNamespace } from './shell.js';
+import { button, errorText, heading, notice } from './ui.js';
+import { NODE_METRICS, POD_METRICS, SAMPLE_INTERVAL, Series, followSeries } from './usage.js';
+import { followList, poll } from './watch.js';
 
-const MAX_PROBLEMS = 100;
-/** The lists by name. Pods are rows of their table, which contain the status that kubectl shows. */
-const LISTS = {
-  nodes: { resource: { group: '', version: 'v1', plural: 'nodes' }, isClusterScoped: true },
-  pods: { resource: { group: '', version: 'v1', plural: 'pods' }, table: true },
-  deployments: { resource: { group: 'apps', version: 'v1', plural: 'deployments' } },
-  jobs: { resource: { group: 'batch', version: 'v1', plural: 'jobs' } },
+const UNCHECKED_REASONS = {
+  forbidden: 'you may not read them',
+  tooMany: 'there are too many; choose a namespace, or run kybern doctor',
+  unavailable: 'they could not be read',
 };
 
 export function showOverview(main, { query }, signal) {
   const namespace = query.get('ns') ?? '';
-  const summary = el('div', { class: 'summary', role: 'status' }, 'Reading the state of the cluster…');
-  const problems = el('ul', { class: 'problems' });
-  const charts = el('section', { class: 'charts', 'aria-label': 'Usage of all nodes' });
+  const title = heading(namespace ? `Overview of ${namespace}` : 'Overview');
+  if (scope.isConfined && !namespace) {
+    const text = el('p', {}, 'You may not see the whole cluster. Choose a namespace in which you have a role.');
+    main.append(title, notice('info', text, button('Choose a namespace', chooseNamespace, { class: 'main' })));
+    return;
+  }
+  const verdict = el('div', { role: 'status' }, banner('info', 'Reading the state of the cluster…', ''));
+  const [problems, figures, charts, left, right, footnote] = ['', 'tiles', 'charts', 'stack', 'stack', 'footnote']
+    .map((name) => el('div', { class: name }));
   const lists = {};
+  /** The server's report: undefined until the first answer, and null if the server makes none. */
+  let report;
   let readinessProblems = [];
-  let renderedState = '';
+  let usage = { series: new Series(), byNode: new Map() };
 
   const update = throttle(() => {
     if (signal.aborted) return;
-    if (lists.pods.error) {
-      renderedState = '';
-      summary.replaceChildren(errorMessage(lists.pods.error));
-      return;
+    const [nodes, pods, events] = [lists.nodes, lists.pods, lists.events].map(itemsOf);
+    const ofKind = (kind) => itemsOf(lists[kind])?.map((item) => Object.assign(item, { kind })) ?? [];
+    const workloads = itemsOf(lists.Deployment) && ['Deployment', 'StatefulSet', 'DaemonSet'].flatMap(ofKind);
+    const objects = { nodes: nodes ?? [], pods: pods ?? [], deployments: ofKind('Deployment'), jobs: ofKind('Job') };
+    const reported = report?.problems ?? [];
+    const isGone = (key) => pods !== null && !lists.pods.items.has(key);
+    const found = mergeProblems(reported, [...readinessProblems, ...findProblems(objects)], isGone);
+    const total = found.length + (report?.problemCount ?? 0) - reported.length;
+    if (lists.pods.error && !pods) {
+      render(verdict, banner('warning', 'The pods could not be checked', errorText(lists.pods.error)));
+    } else if (pods && (total > 0 || report !== undefined)) {
+      render(verdict, verdictBanner(found, total, summarize(objects, found).slice(0, -1).join(' ')));
     }
-    if (!lists.pods.isComplete) return;
-    const objects = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, [...list.items.values()]]));
-    const currentProblems = [...readinessProblems, ...findProblems(objects)];
-    const sentences = summarize(objects, currentProblems).join(' ');
-    // Replace elements only if their content changed, so that links keep focus and screen readers do not repeat it.
-    const next = JSON.stringify([sentences, currentProblems]);
-    if (next === renderedState) return;
-    renderedState = next;
-    summary.replaceChildren(sentences);
-    problems.replaceChildren(...problemItems(currentProblems));
-  }, 500);
+    render(problems, problemList.elements(found, total));
+    render(figures, tiles({ nodes, workloads, pods }, report, namespace));
+    const limits = ['cpu', 'memory'].map((resource) => (namespace ? 0 : allocatable(objects.nodes, resource)));
+    render(charts, usageCharts(usage.series, ...limits));
+    render(left, nodes && !namespace && nodesCard(nodes, usage.byNode, namespace),
+      workloads && workloadsCard(workloads, namespace));
+    render(right, events && warningsCard(events, namespace), report?.servers && serversCard(report.servers),
+      report?.certificates && certificatesCard(report.certificates));
+    render(footnote, uncheckedNotes(report, lists.nodes));
+  }, 200);
+  const problemList = new ProblemList(update, signal);
 
-  const drawCharts = () => charts.replaceChildren(...clusterCharts([...lists.nodes.items.values()]));
-  for (const [name, { resource, isClusterScoped, table }] of Object.entries(LISTS)) {
-    const path = apiPath(resource, isClusterScoped ? '' : namespace);
-    lists[name] = followList(path, { table, signal, onchange: update });
-  }
-  const checkServer = () => readServerProblems(signal).then((result) => {
-    readinessProblems = result;
+  const follow = (name, path, options) => { lists[name] = followList(path, { ...options, signal, onchange: update }); };
+  follow('pods', apiPath(PODS, namespace), { table: true });
+  follow('nodes', apiPath(NODES));
+  poll(async (visibleSignal) => {
+    report = await readReport(namespace, visibleSignal).catch(() => report ?? null);
+    update();
+    readinessProblems = await readServerProblems(visibleSignal);
+    update();
+  }, SAMPLE_INTERVAL, signal);
+  for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'Job']) follow(kind, apiPath(WORKLOADS[kind], namespace));
+  follow('events', apiPath(EVENTS, namespace), { query: { fieldSelector: 'type=Warning' } });
+  const metrics = namespace ? apiPath(POD_METRICS, namespace) : apiPath(NODE_METRICS);
+  followSeries(metrics, { hasHistory: !namespace, signal }, (series, byNode) => {
+    usage = { series, byNode };
     update();
   });
-  onNodeSample(() => {
-    drawCharts();
-    checkServer();
-  }, signal);
-  checkServer();
-  drawCharts();
-  main.append(heading(namespace ? `Overview of ${namespace}` : 'Overview'), summary, problems, charts);
+  main.append(title, el('section', { class: 'card health' }, verdict, problems), figures, charts,
+    el('div', { class: 'columns' }, left, right), footnote);
 }
 
-function problemItems(currentProblems) {
-  const items = currentProblems.slice(0, MAX_PROBLEMS).map(({ severity, text, link }) => (
-    el('li', { class: severity }, link ? el('a', { href: link }, text) : text)
-  ));
-  const more = currentProblems.length - items.length;
-  return more > 0 ? [...items, el('li', {}, `And ${more} more.`)] : items;
+/** Returns the items of a list, or null if it has not been read. */
+function itemsOf({ items, isComplete }) {
+  return isComplete ? [...items.values()] : null;
+}
+
+function allocatable(nodes, resource) {
+  return nodes.reduce((total, { status }) => total + (parseQuantity(status?.allocatable?.[resource]) || 0), 0);
+}
+
+function banner(tone, text, note) {
+  return el('div', { class: `verdict ${tone}` }, icon(tone), el('div', {}, el('h2', {}, text), el('p', {}, note)));
+}
+
+function verdictBanner(problems, total, note) {
+  if (total === 0) return banner('good', 'Everything is fine', note);
+  const tone = problems.some(({ severity }) => severity === 'error') ? 'bad' : 'warning';
+  return banner(tone, `${formatCount(total, 'problem')} ${total === 1 ? 'needs' : 'need'} your attention`, note);
+}
+
+/** Returns sentences that say what the overview leaves out, and why. */
+function uncheckedNotes(report, nodes) {
+  const unchecked = report?.unchecked ?? (nodes.error?.code === 403 ? [{ resource: 'nodes', reason: 'forbidden' }] : []);
+  return Object.entries(UNCHECKED_REASONS).map(([reason, text]) => {
+    const names = unchecked.filter((entry) => entry.reason === reason).map(({ resource }) => resource);
+    return names.length > 0 && el('p', {}, `Not checked, because ${text}: ${names.join(', ')}.`);
+  });
+}
+
+/** Resolves to what the checks of `kybern doctor` find with the user's permissions. */
+function readReport(namespace, signal) {
+  return getJson('/kybern/v1/overview', { method: 'POST', body: JSON.stringify({ namespace }), signal });
 }
 
 async function readServerProblems(signal) {
@@ -77,13 +123,7 @@ async function readServerProblems(signal) {
     await send('/readyz?verbose', { accept: 'text/plain', signal });
     return [];
   } catch (error) {
-    return signal.aborted ? [] : serverProblems(error.message);
+    // A lost connection has its own notice.
+    return error.code === 500 ? serverProblems(error.message) : [];
   }
-}
-
-/** Returns the charts for the sum of all nodes, or none if there are no samples. */
-function clusterCharts(nodes) {
-  const amount = ({ status }, resource) => parseQuantity(status?.allocatable?.[resource]) || 0;
-  const sum = (resource) => nodes.reduce((total, node) => total + amount(node, resource), 0);
-  return usageCharts(nodeSamples.of(ALL_NODES), sum('cpu'), sum('memory'));
 }

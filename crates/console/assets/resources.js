@@ -5,7 +5,32 @@ import { getJson } from './api.js';
 const DISCOVERY_FORMAT = 'application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList';
 
 /** Groups whose kinds the page knows. Custom resources in other groups may use the same kind names. */
-const KNOWN_GROUPS = ['', 'apps', 'batch'];
+const KNOWN_GROUPS = [
+  '', 'apps', 'batch', 'autoscaling', 'networking.k8s.io', 'gateway.networking.k8s.io', 'rbac.authorization.k8s.io',
+];
+
+/** @typedef {Record<string, any>} KubeObject An object of the API, as JSON. */
+/** @typedef {{ group: string, version: string, plural: string }} ResourceName */
+/**
+ * @typedef {ResourceName & { kind: string, knownKind: string, isNamespaced: boolean, isPreferred: boolean,
+ *   verbs: string[], subresources: string[] }} Resource
+ */
+
+export const PODS = { group: '', version: 'v1', plural: 'pods' };
+export const NODES = { group: '', version: 'v1', plural: 'nodes' };
+export const EVENTS = { group: '', version: 'v1', plural: 'events' };
+export const NAMESPACES = { group: '', version: 'v1', plural: 'namespaces' };
+export const REPLICA_SETS = { group: 'apps', version: 'v1', plural: 'replicasets' };
+/** The kinds of workloads that users create. */
+export const WORKLOADS = {
+  Deployment: { group: 'apps', version: 'v1', plural: 'deployments' },
+  StatefulSet: { group: 'apps', version: 'v1', plural: 'statefulsets' },
+  DaemonSet: { group: 'apps', version: 'v1', plural: 'daemonsets' },
+  CronJob: { group: 'batch', version: 'v1', plural: 'cronjobs' },
+  Job: { group: 'batch', version: 'v1', plural: 'jobs' },
+};
+/** The media type of a list with only the objects' metadata. */
+export const METADATA_LIST = 'application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json';
 
 let cachedResources = null;
 
@@ -18,6 +43,11 @@ export function allResources({ skipCache = false } = {}) {
     cachedResources.catch(() => { cachedResources = null; });
   }
   return cachedResources;
+}
+
+/** Returns the resources that can be listed, each in its preferred version. */
+export async function listableResources(options) {
+  return (await allResources(options)).filter(({ isPreferred, verbs }) => isPreferred && verbs.includes('list'));
 }
 
 /** Returns the resources in discovery documents. Each resource's preferred version comes first. */

@@ -1,7 +1,9 @@
 // The routes of the views. They are in the URL fragment, so that links can be shared and the server never sees them.
 //
 //   #/                                       overview
-//   #/nodes, #/workloads, #/events, #/api    dedicated list views
+//   #/nodes, #/workloads, #/events           dedicated list views
+//   #/api, #/custom                          all resources, and the custom ones
+//   #/create                                 creates objects from YAML
 //   #/r/GROUP/VERSION/PLURAL                 objects of a resource; the core group is `core`
 //   #/r/GROUP/VERSION/PLURAL/NAMESPACE/NAME  an object, optionally followed by a tab; `-` for no namespace
 //   #/kind/APIVERSION/KIND/NAMESPACE/NAME    the same, for references that name a kind

@@ -1,5 +1,7 @@
 // The user's credentials. They are kept for this tab only, and never in a cookie, which browsers would also send with
 // cross-site requests. Without a token, the browser's client certificate may identify the user.
+//
+// The token of `kybern console` (`isLocal`) is shared by all tabs. It is void once the command ends.
 
 const KEY = 'kybern-session';
 /** A token is renewed when it expires in less than this many milliseconds. */
@@ -10,13 +12,13 @@ let renewal = null;
 
 /** Returns `{ token, expires, refreshToken }`, or null without a token. */
 export function currentCredentials() {
-  session ??= loadCredentials();
+  if (!session?.token || session.isLocal) session = loadCredentials();
   return session.token ? session : null;
 }
 
 function loadCredentials() {
   try {
-    return JSON.parse(sessionStorage.getItem(KEY)) ?? {};
+    return JSON.parse(sessionStorage.getItem(KEY) ?? localStorage.getItem(KEY)) ?? {};
   } catch {
     return {};
   }
@@ -24,9 +26,10 @@ function loadCredentials() {
 
 /** Replaces the credentials; null removes them. */
 export function saveCredentials(credentials) {
+  if (session?.isLocal) localStorage.removeItem(KEY);
+  sessionStorage.removeItem(KEY);
   session = credentials ?? {};
-  if (credentials) sessionStorage.setItem(KEY, JSON.stringify(credentials));
-  else sessionStorage.removeItem(KEY);
+  if (credentials) (credentials.isLocal ? localStorage : sessionStorage).setItem(KEY, JSON.stringify(credentials));
 }
 
 /**

@@ -7,7 +7,8 @@ const OVERSCAN_ROWS = 10;
 /** The number of rows that are sampled to determine the column widths. */
 const WIDTH_SAMPLE_SIZE = 200;
 const MIN_WIDTH = 5;
-const MAX_WIDTH = 60;
+const MIN_FLEXIBLE_WIDTH = 16;
+const MAX_WIDTH = 46;
 
 /** Returns the range of rows to render. The end is exclusive. */
 export function visibleRange(scrollTop, height, rowHeight, count) {
@@ -42,7 +43,10 @@ export function matcher(filter) {
  * - `text(item)`: the number or string that the cell shows, which is also used for filtering and sorting;
  * - `sort(item)`, optional: a value for sorting instead;
  * - `cell(item)`, optional: an element to show instead of the text;
- * - `isMinor`, optional: hidden on narrow screens.
+ * - `isMinor`, optional: hidden on narrow screens;
+ * - `extraWidth`, optional: characters of room for what `cell` shows next to the text;
+ * - `isFlexible`, optional: takes the width that the other columns leave;
+ * - `isControl`, optional: a narrow column of buttons, without a visible title.
  */
 export class Table {
   #keyOf;
@@ -69,6 +73,7 @@ export class Table {
     this.#table.setAttribute('aria-label', label);
     this.node = el('div', { class: 'table', tabindex: '0', role: 'region', 'aria-label': label }, this.#table);
     this.node.addEventListener('scroll', () => this.#scheduleRender(), { passive: true });
+    this.node.addEventListener('keydown', (event) => this.#moveFocus(event));
     new ResizeObserver(() => this.#scheduleRender()).observe(this.node);
   }
 
@@ -82,8 +87,8 @@ export class Table {
     this.#columns = columns;
     this.#order = order;
     this.#searchTexts = new WeakMap();
-    this.#widths = columns.map(({ title }) => title.length + 2);
-    this.#colgroup.replaceChildren(...columns.map(({ isMinor }) => el('col', { class: isMinor && 'minor' })));
+    this.#widths = columns.map(({ title }) => title.length + 4);
+    this.#colgroup.replaceChildren(...columns.map((column) => el('col', { class: columnClass(column) })));
     this.#head.replaceChildren(...columns.map((column, index) => this.#heading(column, index)));
     this.#clear();
     this.#update();
@@ -107,14 +112,28 @@ export class Table {
     this.#update();
   }
 
-  #heading({ title, isMinor }, index) {
+  /** Moves the focus to the next or previous row with the arrow keys. */
+  #moveFocus(event) {
+    if (!['ArrowDown', 'ArrowUp'].includes(event.key)) return;
+    const row = event.target.closest('tbody tr');
+    const neighbour = event.key === 'ArrowDown' ? row?.nextSibling : row?.previousSibling;
+    const target = (row ? neighbour : this.#body)?.querySelector('a');
+    if (!target) return;
+    event.preventDefault();
+    target.focus({ preventScroll: true });
+    target.closest('tr').scrollIntoView({ block: 'nearest' });
+  }
+
+  #heading(column, index) {
+    const { title, isControl } = column;
+    if (isControl) return el('th', { scope: 'col', class: 'control' }, el('span', { class: 'unseen' }, title));
     const sort = () => {
       const isDescending = this.#order.column === index && !this.#order.isDescending;
       this.#order = { column: index, isDescending };
       this.#update();
     };
     const button = el('button', { type: 'button', onclick: sort }, title);
-    return el('th', { scope: 'col', class: isMinor && 'minor' }, button);
+    return el('th', { scope: 'col', class: columnClass(column) }, button);
   }
 
   #clear() {
@@ -153,12 +172,17 @@ export class Table {
     const step = Math.max(1, Math.floor(this.#sortedItems.length / WIDTH_SAMPLE_SIZE));
     for (let i = 0; i < this.#sortedItems.length; i += step) {
       this.#columns.forEach((column, index) => {
-        this.#widths[index] = Math.max(this.#widths[index], String(column.text(this.#sortedItems[i])).length + 2);
+        const width = String(column.text(this.#sortedItems[i])).length * 0.9 + 4 + (column.extraWidth ?? 0);
+        this.#widths[index] = Math.max(this.#widths[index], width);
       });
     }
-    this.#widths.forEach((width, index) => {
-      this.#colgroup.children[index].style.width = `${Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, width))}ch`;
+    let total = 0;
+    this.#columns.forEach(({ isFlexible, isControl }, index) => {
+      const width = isControl ? MIN_WIDTH : Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, this.#widths[index]));
+      this.#colgroup.children[index].style.setProperty('--width', isFlexible ? 'auto' : `${width}ch`);
+      total += isFlexible ? MIN_FLEXIBLE_WIDTH : width;
     });
+    this.#table.style.setProperty('--min-width', `${total}ch`);
   }
 
   #scheduleRender() {
@@ -209,9 +233,13 @@ export class Table {
   }
 
   #createRow(item) {
-    return el('tr', {}, ...this.#columns.map(({ text, cell, isMinor }) => {
-      const content = text(item);
-      return el('td', { class: isMinor && 'minor', title: content }, cell ? cell(item) : String(content));
+    return el('tr', {}, ...this.#columns.map((column) => {
+      const content = column.text(item);
+      return el('td', { class: columnClass(column), title: content }, column.cell?.(item) ?? String(content));
     }));
   }
+}
+
+function columnClass({ isMinor, isControl }) {
+  return isControl ? 'control' : isMinor && 'minor';
 }

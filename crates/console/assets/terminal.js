@@ -1,17 +1,15 @@
 // A terminal in a container, over the WebSocket protocol of `kubectl exec`.
 
 import { ApiError, apiPath, send } from './api.js';
-import { containersOf } from './describe.js';
+import { containersOf } from './diagnosis.js';
 import { el, throttle } from './dom.js';
-import { base64url } from './format.js';
 import { encodeKey, encodePaste } from './keys.js';
+import { PODS } from './resources.js';
 import { Screen } from './screen.js';
-import { currentToken } from './session.js';
+import { openSocket } from './stream.js';
 import { button, errorMessage } from './ui.js';
 
-const PODS = { group: '', version: 'v1', plural: 'pods' };
 const PROTOCOL = 'v5.channel.k8s.io';
-const BEARER_PREFIX = 'base64url.bearer.authorization.k8s.io.';
 const CHANNELS = { stdin: 0, stdout: 1, stderr: 2, error: 3, resize: 4 };
 /** Runs bash if it is available, otherwise sh. */
 const SHELL = ['/bin/sh', '-c', 'TERM=xterm-256color; export TERM; command -v bash >/dev/null && exec bash || exec sh'];
@@ -50,7 +48,7 @@ export function showTerminal({ main, object, signal }) {
   }
   const options = running.map(({ container: { name: option } }) => el('option', {}, option));
   const container = el('select', { 'aria-label': 'Container' }, ...options);
-  const terminalSlot = el('div');
+  const terminalSlot = el('div', { class: 'terminal-slot' });
   let current = new AbortController();
   signal.addEventListener('abort', () => current.abort(), { once: true });
   const open = () => {
@@ -70,13 +68,11 @@ export function showTerminal({ main, object, signal }) {
 
 /** Connects a view to a command in a container until `signal` is aborted or the command ends. */
 async function connect(path, view, signal) {
-  const token = await currentToken();
-  if (signal.aborted) return;
-  const url = new URL(path, location.href);
-  url.protocol = url.protocol.replace('http', 'ws');
-  const protocols = token ? [PROTOCOL, BEARER_PREFIX + base64url(new TextEncoder().encode(token))] : [PROTOCOL];
-  const socket = new WebSocket(url, protocols);
-  socket.binaryType = 'arraybuffer';
+  const socket = await openSocket(path, PROTOCOL);
+  if (signal.aborted) {
+    socket.close();
+    return;
+  }
   const write = (channel, text) => {
     if (socket.readyState === WebSocket.OPEN) socket.send(encodeFrame(channel, text));
   };

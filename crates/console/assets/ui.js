@@ -1,70 +1,188 @@
 // UI components that several views share.
 
 import { el } from './dom.js';
+import { icon } from './icons.js';
 import { href, objectPath } from './router.js';
+
+const TOAST_PERIOD = 5000;
+const FORBIDDEN = /cannot (\w+) resource "([^"]+)".*?(?:in the namespace "([^"]+)"|at the cluster scope)/;
+
+const title = { view: '', suffix: 'Kybern' };
+
+function updateTitle(parts) {
+  Object.assign(title, parts);
+  document.title = [title.view, title.suffix].filter(Boolean).join(' · ');
+}
+
+/** Sets the end of the page's title, which tells the tabs of different clusters apart. */
+export function setTitleSuffix(suffix) {
+  updateTitle({ suffix });
+}
 
 /** Returns the heading of a view. It gets the focus, so that screen readers read it when the view changes. */
 export function heading(text, ...more) {
-  document.title = `${text} · Kybern`;
+  updateTitle({ view: text });
   return el('h1', { tabindex: '-1' }, text, ...more);
 }
 
-/** Returns an element that shows an error. If choosing a namespace may help, it says so. */
-export function errorMessage({ code, message }) {
-  const needsNamespace = code === 403 && message.includes('at the cluster scope');
-  const remedy = needsNamespace && ' Choose a namespace at the top of this page.';
-  return el('p', { class: 'error', role: 'alert' }, message, remedy);
+export function logo() {
+  return el('img', { src: '/console/icon.svg', alt: '', width: 32, height: 32 });
 }
 
-/** Returns a link to an object of a resource. */
-export function objectLink(resource, { metadata: { name, namespace } }) {
-  return el('a', { href: href(objectPath(resource, namespace, name)) }, name);
+/** Returns the text of an error. A missing permission is put in plain words. */
+export function errorText({ code, message }) {
+  const [, verb, resource, namespace] = (code === 403 && FORBIDDEN.exec(message)) || [];
+  if (!verb) return message;
+  const action = { get: 'read', patch: 'change', update: 'change' }[verb] ?? verb;
+  return `You do not have permission to ${action} ${resource} ${namespace ? `in ${namespace}` : 'across the cluster'}.`;
 }
 
-/** Returns a text that is coloured according to its tone: `good`, `bad` or neither. */
+/** Returns an element that shows an error. */
+export function errorMessage(error) {
+  return notice(error.code === 403 ? 'warning' : 'bad', errorText(error));
+}
+
+/** Returns a coloured box. The tone is `good`, `info`, `warning` or `bad`. */
+export function notice(tone, ...content) {
+  const role = ['bad', 'warning'].includes(tone) ? 'alert' : undefined;
+  return el('div', { class: `notice ${tone}`, role }, icon(tone), el('div', {}, ...content));
+}
+
+/** Shows the outcome of an action for a few seconds. */
+export function toast(text, tone = 'good') {
+  const node = el('div', { class: 'toast', role: 'status' }, notice(tone, text));
+  document.querySelector('.toast')?.remove();
+  document.body.append(node);
+  setTimeout(() => node.remove(), TOAST_PERIOD);
+}
+
+/** Returns a link to an object of a resource, or to one of its tabs. */
+export function objectLink(resource, { metadata: { name, namespace } }, text = name, tab = '') {
+  return el('a', { href: href(objectPath(resource, namespace, name, tab)) }, text);
+}
+
+/** Returns a text that is coloured according to its tone: `good`, `warning`, `bad` or none. */
 export function statusText(text, tone) {
-  return el('span', { class: tone && `tone ${tone}` }, text);
+  return el('span', { class: `tone ${tone || ''}` }, text);
 }
 
 /** Returns the names and values of an object as a definition list. Missing values are omitted. */
 export function definitionList(entries) {
-  const rows = entries.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false);
+  const rows = entries.filter(([, value]) => ![undefined, null, '', false].includes(value) && value.length !== 0);
   return el('dl', {}, ...rows.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value))));
 }
 
 /** Returns a small table of fixed content. Each row is a list of texts or elements. */
 export function plainTable(label, titles, rows) {
   return el('div', { class: 'scroll' }, el('table', { 'aria-label': label },
-    el('thead', {}, el('tr', {}, ...titles.map((title) => el('th', { scope: 'col' }, title)))),
+    el('thead', {}, el('tr', {}, ...titles.map((text) => el('th', { scope: 'col' }, text)))),
     el('tbody', {}, ...rows.map((cells) => el('tr', {}, ...cells.map((cell) => el('td', {}, cell)))))));
+}
+
+/** Returns a box with a heading. `titleParts` is the heading's text, or a list of that text and what is next to it. */
+export function card(titleParts, ...content) {
+  const [text, ...more] = [titleParts].flat();
+  return el('section', { class: 'card' }, el('header', {}, el('h2', {}, text), ...more), ...content);
+}
+
+/** Returns a bar that shows a share of a whole. Screen readers skip it, so the numbers must be next to it. */
+export function meter(used, total) {
+  const share = Math.min(1, used / total || 0);
+  const level = el('span', { class: share > 0.9 && 'high' });
+  level.style.width = `${share * 100}%`;
+  return el('span', { class: 'meter', 'aria-hidden': 'true' }, level);
 }
 
 export function button(text, onclick, attributes = {}) {
   return el('button', { type: 'button', onclick, ...attributes }, text);
 }
 
-/**
- * Shows a confirmation dialog. Resolves to true if the user chooses `action`, which is enabled only while `isValid()`
- * is true.
- */
-export function confirmDialog({ title, action, isValid = () => true, isDangerous = false }, ...content) {
-  return new Promise((resolve) => {
-    const submit = el('button', { type: 'submit', class: isDangerous ? 'dangerous' : 'main' }, action);
-    const check = () => { submit.disabled = !isValid(); };
-    const finish = (event) => {
-      event.preventDefault();
-      dialog.close('yes');
-    };
-    const cancel = button('Cancel', () => dialog.close(''));
-    const dialog = el('dialog', { 'aria-labelledby': 'dialog-title' },
-      el('form', { onsubmit: finish, oninput: check },
-        el('h2', { id: 'dialog-title' }, title), ...content, el('div', { class: 'actions' }, cancel, submit)));
-    dialog.addEventListener('close', () => {
-      dialog.remove();
-      resolve(dialog.returnValue === 'yes');
-    });
-    check();
-    document.body.append(dialog);
-    dialog.showModal();
+export function iconButton(name, label, onclick) {
+  return button(icon(name), onclick, { class: `plain icon-${name}`, 'aria-label': label, title: label });
+}
+
+/** Shows a menu next to a button. Each item has `title` and `run`, and optionally `isDangerous` or `isChecked`. */
+export function showMenu(anchor, items) {
+  const entries = items.map(({ title: text, run, isDangerous, isChecked }) => button(text, () => {
+    menu.hidePopover();
+    run();
+  }, {
+    class: isDangerous && 'dangerous',
+    role: isChecked === undefined ? 'menuitem' : 'menuitemradio',
+    'aria-checked': isChecked?.toString(),
+  }));
+  const onkeydown = (event) => {
+    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+    if (event.key === 'Tab') menu.hidePopover();
+    if (!step) return;
+    event.preventDefault();
+    entries.at((entries.indexOf(document.activeElement) + step) % entries.length).focus();
+  };
+  const ontoggle = ({ newState }) => newState === 'closed' && menu.remove();
+  const menu = el('div', { class: 'menu', role: 'menu', popover: 'auto', onkeydown, ontoggle }, entries);
+  document.body.append(menu);
+  menu.showPopover();
+  const { right, top, bottom } = anchor.getBoundingClientRect();
+  const fitsBelow = bottom + menu.offsetHeight + 8 < innerHeight;
+  menu.style.left = `${Math.max(8, right - menu.offsetWidth)}px`;
+  menu.style.top = `${fitsBelow ? bottom + 4 : Math.max(8, top - menu.offsetHeight - 4)}px`;
+  entries[0]?.focus();
+}
+
+/** Shows a modal dialog, and removes it when it is closed or the view changes. */
+export function openDialog(attributes, ...content) {
+  const dialog = el('dialog', attributes, ...content);
+  const close = () => dialog.close();
+  addEventListener('hashchange', close);
+  dialog.addEventListener('close', () => {
+    removeEventListener('hashchange', close);
+    dialog.remove();
   });
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}
+
+/**
+ * Shows a confirmation dialog. Its button `action` is enabled while `isValid()` is true, and calls `run(signal)`. If that
+ * fails, the dialog stays open with the error and with what the user has typed. Closing the dialog aborts the signal.
+ * Resolves to true if `run` has succeeded.
+ */
+export function confirmDialog({ title: text, action, run, isValid = () => true, isDangerous, isWide }, ...content) {
+  return new Promise((resolve) => {
+    const submit = el('button', { type: 'submit', class: isDangerous ? 'main dangerous' : 'main' }, action);
+    const message = el('div');
+    const closed = new AbortController();
+    let isRunning = false;
+    const check = () => { submit.disabled = isRunning || !isValid(); };
+    const onsubmit = async (event) => {
+      event.preventDefault();
+      isRunning = true;
+      check();
+      message.replaceChildren();
+      try {
+        await run(closed.signal);
+        dialog.close('done');
+      } catch (error) {
+        message.replaceChildren(errorMessage(error));
+      }
+      isRunning = false;
+      check();
+    };
+    const onclose = () => {
+      closed.abort();
+      resolve(dialog.returnValue === 'done');
+    };
+    check();
+    const dialog = openDialog({ 'aria-labelledby': 'dialog-title', class: isWide && 'wide', onclose },
+      el('form', { onsubmit, oninput: check }, el('h2', { id: 'dialog-title' }, text), ...content, message,
+        el('div', { class: 'actions' }, button('Cancel', () => dialog.close('')), submit)));
+  });
+}
+
+/** Saves a text as a file on the user's machine. */
+export function download(name, text) {
+  const url = URL.createObjectURL(new Blob([text], { type: 'text/plain' }));
+  el('a', { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), TOAST_PERIOD);
 }

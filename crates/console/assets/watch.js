@@ -1,16 +1,17 @@
 // Lists that stay in sync with the server. A list is read in pages and then watched from its resource version. If that
 // version has expired (410), the list is read again. No connection is open while the page is hidden.
 
-import { ApiError, getJson, send, withQuery } from './api.js';
+import { ApiError, getJson, withQuery } from './api.js';
+import { readLines, sockets } from './stream.js';
 
 /** Objects per page of a list. */
 const PAGE_SIZE = 500;
 /** Interval in milliseconds at which a list that cannot be watched is read again. */
 const POLL_INTERVAL = 10_000;
-const MAX_RETRY_DELAY = 30_000;
+const MAX_RETRY_DELAY = 10_000;
 const TABLE_MEDIA_TYPE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
 
-/** The number of open watches and their limit. Over HTTP/1.1, browsers open only six connections per server. */
+/** The number of watches that occupy an HTTP connection, and their limit. */
 export const watches = { open: 0, limit: 100 };
 
 let visiblePeriod = new AbortController();
@@ -46,11 +47,12 @@ export const visibility = {
 export function sleep(milliseconds, signal) {
   return new Promise((resolve) => {
     if (signal.aborted) return resolve();
-    const timer = setTimeout(resolve, milliseconds);
     const end = () => {
       clearTimeout(timer);
+      signal.removeEventListener('abort', end);
       resolve();
     };
+    const timer = setTimeout(end, milliseconds);
     return signal.addEventListener('abort', end, { once: true });
   });
 }
@@ -67,7 +69,9 @@ function isTable({ kind, apiVersion = '' }) {
 
 /** Returns the rows of a table, without the data that the page does not show. */
 function rowsOf(table) {
-  return (table.rows ?? []).map(({ cells, object }) => ({ cells, metadata: object.metadata }));
+  return (table.rows ?? []).map(({ cells, object: { metadata, spec, status } }) => (
+    { cells, metadata, ...(spec && { spec, status }) }
+  ));
 }
 
 function withoutManagedFields(item) {
@@ -98,17 +102,6 @@ export function applyEvents(items, events, version) {
   return latest;
 }
 
-/** Splits text that arrives in chunks into complete lines. */
-export class LineReader {
-  #rest = '';
-
-  push(text) {
-    const lines = (this.#rest + text).split('\n');
-    this.#rest = lines.pop();
-    return lines.filter(Boolean);
-  }
-}
-
 /**
  * Returns how to continue after an error while listing or watching: `list` reads the list again, `poll` does so
  * regularly instead of watching, `retry` repeats the request after a pause, and `stop` gives up.
@@ -133,7 +126,8 @@ export function retryDelay(failures, random = Math.random()) {
  *
  * `source.list(signal)` reads the list and returns its version, or an empty string if it has none.
  * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with each
- * error that the user should see, and with null once the list works again.
+ * error that the user should see, and with null once the list works again. `source.usesSocket()` is true if the watch
+ * needs no HTTP connection.
  */
 export async function listAndWatch(source, report, signal, { pageVisibility = visibility, wait = sleep } = {}) {
   let version = '';
@@ -143,16 +137,17 @@ export async function listAndWatch(source, report, signal, { pageVisibility = vi
     await pageVisibility.waitUntilVisible(signal);
     const visibleSignal = pageVisibility.whileVisible(signal);
     let isWatching = false;
+    const connections = source.usesSocket?.() ? 0 : 1;
     try {
       version ||= await source.list(visibleSignal);
       report(null);
-      if (!version || isPolling || watches.open >= watches.limit) {
+      if (!version || isPolling || watches.open + connections > watches.limit) {
         version = '';
         await wait(POLL_INTERVAL, visibleSignal);
         continue;
       }
       isWatching = true;
-      watches.open += 1;
+      watches.open += connections;
       for await (const next of source.watch(version, visibleSignal)) {
         version = next;
         failures = 0;
@@ -171,7 +166,7 @@ export async function listAndWatch(source, report, signal, { pageVisibility = vi
         report(error);
       }
     } finally {
-      if (isWatching) watches.open -= 1;
+      if (isWatching) watches.open -= connections;
     }
     await wait(retryDelay(failures), visibleSignal);
   }
@@ -189,6 +184,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
   const list = { items: new Map(), columns: [], error: null, isComplete: false };
   const accept = table ? `${TABLE_MEDIA_TYPE},application/json` : 'application/json';
   const source = {
+    usesSocket: () => sockets.isEnabled && !table,
     async list(visibleSignal) {
       const items = new Map();
       let next = '';
@@ -213,7 +209,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
     async *watch(version, visibleSignal) {
       const url = withQuery(path, { ...query, ...watchParameters(version) });
       let latest = version;
-      for await (const lines of readLines(await send(url, { accept, signal: visibleSignal }))) {
+      for await (const lines of readLines(url, { accept, signal: visibleSignal, useSocket: source.usesSocket() })) {
         latest = applyEvents(list.items, lines.map((line) => JSON.parse(line)), latest);
         onchange(list);
         yield latest;
@@ -235,6 +231,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
  */
 export function followObject(path, name, { signal, onchange, onerror }) {
   const source = {
+    usesSocket: () => sockets.isEnabled,
     async list(visibleSignal) {
       const object = await getJson(`${path}/${encodeURIComponent(name)}`, { signal: visibleSignal });
       onchange(withoutManagedFields(object));
@@ -244,7 +241,7 @@ export function followObject(path, name, { signal, onchange, onerror }) {
       const url = withQuery(path, { ...watchParameters(version), fieldSelector: `metadata.name=${name}` });
       const items = new Map();
       let latest = version;
-      for await (const lines of readLines(await send(url, { signal: visibleSignal }))) {
+      for await (const lines of readLines(url, { signal: visibleSignal })) {
         const events = lines.map((line) => JSON.parse(line));
         latest = applyEvents(items, events, latest);
         if (events.some(({ type }) => type !== 'BOOKMARK')) onchange([...items.values()][0] ?? null);
@@ -255,18 +252,27 @@ export function followObject(path, name, { signal, onchange, onerror }) {
   return listAndWatch(source, onerror, signal);
 }
 
-/** Yields the lines of a response as they arrive, in one batch per chunk. */
-export async function* readLines(response) {
-  const lines = new LineReader();
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  try {
-    for (;;) {
-      const { value, done } = await reader.read();
-      if (done) return;
-      const complete = lines.push(value);
-      if (complete.length > 0) yield complete;
+/** Calls `read(signal)` every `interval` milliseconds while the page is visible, and less often if it is slow. */
+export async function poll(read, interval, signal) {
+  while (!signal.aborted) {
+    await visibility.waitUntilVisible(signal);
+    const visibleSignal = visibility.whileVisible(signal);
+    const start = performance.now();
+    try {
+      await read(visibleSignal);
+    } catch (error) {
+      // Keep trying after a fault, but give up if the user lacks permission.
+      if ([401, 403].includes(error.code)) return;
     }
-  } finally {
-    reader.cancel().catch(() => {});
+    await sleep(Math.max(interval, 10 * (performance.now() - start)), visibleSignal);
   }
+}
+
+/** Calls `task` for each item, three at a time, which leaves connections for other requests. */
+export async function forEachLimited(items, task, signal) {
+  const queue = [...items];
+  const work = async () => {
+    while (queue.length > 0 && !signal.aborted) await task(queue.shift());
+  };
+  await Promise.all([work(), work(), work()]);
 }

@@ -1,64 +1,27 @@
-// Drives the console in Chromium as a user would: logs in, finds a crashing pod, reads its log, opens a terminal, and
-// scales and edits a Deployment. Saves screenshots for manual review. tests/console.rs prepares the cluster and runs
-// this program.
+// Drives the console of a server in Chromium through a day's work: logging in with a token, searching, reading logs,
+// changing and creating objects, and draining a node.
 
 import assert from 'node:assert/strict';
-import { createRequire } from 'node:module';
-import { join } from 'node:path';
-
-const { CONSOLE_URL: url, CONSOLE_TOKEN: token, CONSOLE_NAMESPACE: namespace } = process.env;
-const { chromium } = createRequire(join(process.env.KYBERN_PLAYWRIGHT, 'index.js'))('playwright-core');
+import { readFileSync } from 'node:fs';
+import { finish, openBrowser } from './browser.mjs';
+import { createAccount, deleteAtExit, deployShop, kubectl, namespace, serverUrl } from './cluster.mjs';
 
 /** The maximum number of bytes that loading the first page may transfer. */
-const MAX_BYTES = 150 * 1024;
-const PHONE = { width: 390, height: 844 };
+const MAX_BYTES = 250_000;
+const POD_COUNT = 10_000;
 
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
-  args: [
-    '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking',
-    '--disable-component-update', '--disable-sync',
-  ],
-});
-const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1280, height: 800 } });
-const page = await context.newPage();
-page.setDefaultTimeout(60_000);
-
-/** Requests to other hosts, uncaught errors and violations of the content security policy. */
-const violations = [];
-page.on('request', (request) => {
-  const { origin } = new URL(request.url());
-  if (origin !== url && request.url() !== 'about:blank') violations.push(`request to ${request.url()}`);
-});
-page.on('pageerror', (error) => violations.push(`error: ${error.stack ?? error}`));
-page.on('console', (message) => {
-  const text = message.text();
-  if (/Content Security Policy|Trusted/i.test(text)) violations.push(text);
-});
-
-const button = (name) => page.getByRole('button', { name, exact: true });
-const link = (name) => page.getByRole('link', { name, exact: true });
-const screenshot = (name) => page.screenshot({ path: join(process.env.CONSOLE_SCREENSHOTS, `${name}.png`) });
-const show = (fragment) => page.goto(`${url}/console#/${fragment}`);
-const step = async (name, action) => {
-  try {
-    await action();
-  } catch (error) {
-    await screenshot('failure').catch(() => {});
-    throw new Error(`${name}: ${error.message}`, { cause: error });
-  }
-  console.log(`ok ${name}`);
-};
+deployShop();
+const token = createAccount('admin', 'cluster-admin', 'clusterrolebinding');
+const url = serverUrl();
+const { context, page, step, show, see, button, link, tab, heading, menuItem, dialogButton, logIn } = await openBrowser(url);
+const deployment = (name, part = '') => show(`r/apps/v1/deployments/${namespace}/${name}/${part}`);
 
 await step('logs in', async () => {
   await page.goto(`${url}/console`);
   await page.getByLabel('Token').fill('nonsense');
   await button('Log in').click();
-  await page.getByText('does not accept this token').waitFor();
-  await screenshot('login');
-  await page.getByLabel('Token').fill(token);
-  await button('Log in').click();
-  await page.getByRole('heading', { name: 'Overview' }).waitFor();
+  await see('does not accept this token');
+  await logIn(token);
   assert.deepEqual(await context.cookies(), [], 'cookies would let other sites use the API');
 });
 
@@ -66,41 +29,60 @@ await step('stays logged in when the server does not respond', async () => {
   const review = '**/selfsubjectreviews';
   await page.route(review, (route) => route.fulfill({ status: 503, body: 'unavailable' }));
   await page.reload();
-  await page.getByRole('heading', { name: 'Log in' }).waitFor();
+  await heading('Log in to Kybern').waitFor();
   await page.unroute(review);
   await page.reload();
-  await page.getByRole('heading', { name: 'Overview' }).waitFor();
+  await heading('Overview').waitFor();
 });
 
 await step('loads the first page within the size limit', async () => {
   const client = await context.newCDPSession(page);
   await client.send('Network.setCacheDisabled', { cacheDisabled: true });
-  await page.reload({ waitUntil: 'load' });
+  await page.reload();
+  await page.locator('.tile').first().waitFor();
   const { bytes, time } = await page.evaluate(() => {
     const [navigation] = performance.getEntriesByType('navigation');
     const files = performance.getEntriesByType('resource').filter(({ name }) => name.includes('/console/'));
     const sum = files.reduce((all, { transferSize }) => all + transferSize, navigation.transferSize);
-    return { bytes: sum, time: navigation.loadEventEnd };
+    return { bytes: sum, time: performance.getEntriesByName('first-contentful-paint')[0]?.startTime };
   });
-  console.log(`first page: ${bytes} bytes in ${Math.round(time)} ms`);
-  assert.ok(bytes > 0 && bytes <= MAX_BYTES, `${bytes} bytes`);
+  await client.detach();
+  console.log(`first page: ${bytes} bytes, shown after ${Math.round(time)} ms`);
+  // Files from CONSOLE_ASSETS are not compressed.
+  assert.ok(process.env.CONSOLE_ASSETS || (bytes > 0 && bytes <= MAX_BYTES), `${bytes} bytes`);
 });
 
-await step('finds the crashing pod', async () => {
-  await page.getByLabel('Namespace').fill(namespace);
-  await page.getByLabel('Namespace').press('Enter');
-  const problem = page.getByRole('link', { name: `Pod crash in ${namespace} keeps crashing.` });
-  await problem.waitFor();
-  await screenshot('overview');
-  await problem.click();
-  await page.getByRole('heading', { name: 'Containers' }).waitFor();
-  await screenshot('pod');
+await step('chooses a namespace and searches with the keyboard', async () => {
+  await button('Namespace: All namespaces').press('Enter');
+  await page.getByRole('combobox').pressSequentially(namespace);
+  await page.keyboard.press('Enter');
+  await heading(`Overview of ${namespace}`).waitFor();
+  await page.keyboard.press('Control+k');
+  await page.getByRole('combobox').pressSequentially(`checkout deployment ${namespace}`);
+  await page.getByRole('option', { selected: true }).waitFor();
+  await page.keyboard.press('Enter');
+  await heading('checkout').waitFor();
 });
 
-await step('reads its log', async () => {
-  await link('Log').click();
-  await page.locator('.log', { hasText: 'there is no configuration' }).waitFor();
-  await screenshot('log');
+await step('shows the connections from the Gateway to the volume', async () => {
+  const boxes = ['Gateway public', 'HTTPRoute orders', 'Ingress shop', 'Service checkout', 'ReplicaSet checkout-',
+    'Pod checkout-', 'ConfigMap checkout', 'Secret database', 'Volume claim receipts', 'Volume pvc-'];
+  for (const name of boxes) await page.locator('.map').getByRole('link', { name }).first().waitFor();
+});
+
+await step('follows, searches and downloads the combined log', async () => {
+  await tab('Log').click();
+  await see('Following 2 containers.');
+  const newest = Math.max(...kubectl('logs -l app=checkout --tail=1').match(/\d+$/gm).map(Number));
+  await see(`order=${newest + 2}`);
+  await page.waitForFunction(() => {
+    const { scrollTop, scrollHeight, clientHeight } = document.querySelector('.log');
+    return scrollTop > 0 && scrollHeight - scrollTop - clientHeight < 2;
+  });
+  await page.getByLabel('Search the log').fill('CONNECTING');
+  await see(/^2 of \d+ lines/);
+  const [download] = await Promise.all([page.waitForEvent('download'), button('Download').click()]);
+  assert.match(readFileSync(await download.path(), 'utf8'), /^(\S+Z checkout-\S+ connecting to db:5432\n){2}$/);
 });
 
 await step('opens a terminal', async () => {
@@ -110,101 +92,145 @@ await step('opens a terminal', async () => {
   await page.locator('.terminal', { hasText: '#' }).waitFor();
   await page.keyboard.type('echo $((6 * 7)) is the answer\n');
   await page.locator('.terminal', { hasText: '42 is the answer' }).waitFor();
-  await screenshot('terminal');
 });
 
-await step('scales', async () => {
-  await show(`workloads?ns=${namespace}`);
-  await page.getByRole('cell', { name: '1 of 1 ready' }).waitFor();
-  await link('web').click();
-  await button('Scale').click();
+await step('scales from a row', async () => {
+  await link('Workloads').click();
+  await button('Actions for web').click();
+  await menuItem('Scale').click();
   await page.getByLabel('Number of pods').fill('3');
-  await screenshot('scale');
-  await page.getByRole('dialog').getByRole('button', { name: 'Scale' }).click();
-  await page.getByText('3 of 3 ready').waitFor();
-  await screenshot('deployment');
+  await dialogButton('Scale').click();
+  await see('3 of 3 ready');
 });
 
 await step('edits with a dry run', async () => {
-  await link('YAML').click();
+  await deployment('web', 'yaml');
+  await page.locator('.yaml-key', { hasText: 'replicas' }).first().waitFor();
   const text = page.getByLabel('YAML of web');
-  await page.waitForFunction(() => document.querySelector('.yaml')?.value.includes('replicas: 3'));
-  await text.fill((await text.inputValue()).replace('replicas: 3', 'replicas: 2'));
-  // The controllers may change the object meanwhile. Then the page asks for another review.
-  const outcome = page.locator('.added, [role="status"]', { hasText: /replicas: 2|Review it again/ });
-  const saved = page.getByText('Saved.');
-  while (!await saved.isVisible()) {
-    await button('Review changes').click();
-    await outcome.first().waitFor();
-    if (!await button('Save').isVisible()) continue;
-    await screenshot('edit');
-    await button('Save').click();
-    await page.getByText(/Saved\.|Review it again/).waitFor();
-  }
-  await link('Overview').last().click();
-  await page.getByText('2 of 2 ready').waitFor();
+  assert.match(await text.evaluate((area) => getComputedStyle(area).fontFamily), /monospace/);
+  await text.fill((await text.inputValue()).replace('replicas: 3', 'replicas: 1'));
+  await button('Review changes').click();
+  await page.locator('.added', { hasText: 'replicas: 1' }).waitFor();
+  assert.equal(kubectl('get deployment/web -o jsonpath={.spec.replicas}'), '3');
+  await button('Save').click();
+  await see('1 of 1 ready');
 });
 
-await step('shows custom resources with their columns', async () => {
-  await show(`api?ns=${namespace}&q=consoletest`);
-  await link('ConsoleTest').click();
-  await page.getByRole('columnheader', { name: 'Colour' }).waitFor();
-  await page.getByRole('cell', { name: 'green' }).waitFor();
-  await screenshot('custom-resource');
+await step('restarts and rolls back a StatefulSet', async () => {
+  const annotations = () => kubectl('get statefulset/db -o jsonpath={.spec.template.metadata.annotations}');
+  await show(`r/apps/v1/statefulsets/${namespace}/db/history`);
+  await button('Restart').click();
+  await dialogButton('Restart').click();
+  await see('Revision 2');
+  assert.match(annotations(), /restartedAt/);
+  await button('Roll back').click();
+  await dialogButton('Put back').click();
+  await see('The earlier version of db is back.');
+  assert.equal(annotations(), '');
+});
+
+await step('puts a Secret back without showing its values', async () => {
+  const password = () => atob(kubectl('get secret/database -o jsonpath={.data.password}'));
+  for (const value of ['second', 'third']) kubectl(`patch secret/database -p {"stringData":{"password":"${value}"}}`);
+  await show(`r/core/v1/secrets/${namespace}/database/history`);
+  await button('Put this version back').first().click();
+  await page.getByRole('dialog').getByText('hidden, new value').waitFor();
+  assert.doesNotMatch(await page.locator('body').textContent(), new RegExp(`${btoa('second')}|${btoa('third')}`));
+  await dialogButton('Put back').click();
+  await see('The earlier version of database is back.');
+  assert.equal(password(), 'second');
+});
+
+await step('creates several objects, or none if one is invalid', async () => {
+  const configMap = (name, field) => `apiVersion: v1\nkind: ConfigMap\nmetadata: {name: ${name}}\n${field}: {a: b}\n`;
+  await link('Create').click();
+  const text = page.getByLabel('YAML of the new objects');
+  await text.fill(`${configMap('one', 'data')}---\n${configMap('two', 'date')}`);
+  await button('Create').click();
+  await see(/ConfigMap at line 6: .*unknown field "date"/);
+  assert.equal(kubectl('get configmap/one --ignore-not-found'), '');
+  await text.fill((await text.inputValue()).replace('date', 'data'));
+  await button('Create').click();
+  await link('ConfigMap two').click();
+  await heading('two').waitFor();
 });
 
 await step('deletes after a confirmation', async () => {
-  await show(`r/core/v1/pods/${namespace}/crash`);
-  await button('Delete').click();
-  await page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
-  await page.getByRole('heading', { name: /^Pod/ }).waitFor();
-  await page.getByRole('link', { name: 'crash', exact: true }).waitFor({ state: 'detached' });
+  await button('More actions').click();
+  await menuItem('Delete').click();
+  await dialogButton('Delete').click();
+  await link('one').waitFor();
+  assert.equal(kubectl('get configmap/two --ignore-not-found'), '');
 });
 
-await step('scrolls through 10,000 rows', async () => {
-  const { rows, last, slowest } = await page.evaluate(async () => {
-    const { Table } = await import('/console/table.js');
-    const table = new Table('Test', ({ name }) => name);
-    const text = (key) => (item) => item[key];
-    table.setColumns(['name', 'state', 'node', 'address'].map((key) => ({ title: key, text: text(key) })));
-    const number = (index) => String(index).padStart(5, '0');
-    table.setItems(Array.from({ length: 10_000 }, (_, index) => (
-      { name: `pod-${number(index)}`, state: 'Running', node: `node-${index % 100}`, address: `10.42.0.${index % 256}` }
-    )));
-    table.node.style.height = '600px';
-    document.querySelector('main').replaceChildren(table.node);
-    const frame = () => new Promise(requestAnimationFrame);
-    await frame();
-    await frame();
-    let [before, longest] = [performance.now(), 0];
-    for (let i = 1; i <= 100; i += 1) {
-      table.node.scrollTop = (table.node.scrollHeight * i) / 100;
-      await frame();
-      const now = performance.now();
-      [before, longest] = [now, Math.max(longest, now - before)];
-    }
-    await frame();
-    const found = [...table.node.querySelectorAll('tbody tr:not(.space)')];
-    return { rows: found.length, last: found.at(-1).textContent, slowest: longest };
+await step('shows custom resources with their columns, and their text as text', async () => {
+  await link('Custom resources').click();
+  await link('ConsoleTest').click();
+  await page.getByRole('columnheader', { name: 'Colour' }).waitFor();
+  await page.getByRole('cell', { name: 'green' }).waitFor();
+  await link('leaf').click();
+  await page.getByText('Annotations').click();
+  await see('note=<img src=x onerror=alert(1)>');
+});
+
+await step('drains a node as far as the disruption budget allows', async () => {
+  // The node has no agent, so that no pod of another test is evicted.
+  const node = `${namespace}-node`;
+  deleteAtExit(kubectl('create -o name -f -', `apiVersion: v1\nkind: Node\nmetadata: {name: ${node}}`));
+  kubectl(`run lonely --image=none --overrides={"spec":{"nodeName":"${node}","terminationGracePeriodSeconds":0}}`);
+  kubectl('patch pod/lonely --subresource=status -p {"status":{"phase":"Running"}}');
+  kubectl('create poddisruptionbudget lonely --selector=run=lonely --min-available=1');
+  await show(`r/core/v1/nodes/-/${node}`);
+  await button('Drain').click();
+  await see('has no controller, so it will not come back');
+  assert.ok(await dialogButton('Drain').isDisabled());
+  await page.getByLabel('Evict these too').check();
+  await dialogButton('Drain').click();
+  await see('waits for its disruption budget');
+  kubectl('delete poddisruptionbudget/lonely');
+  await see(`Drained ${node}.`);
+  assert.equal(kubectl('get pod/lonely --ignore-not-found'), '');
+  await button('Uncordon').click();
+  await dialogButton('Uncordon').click();
+  await button('Cordon').waitFor();
+  kubectl(`delete node/${node}`);
+});
+
+await step('scrolls through 10,000 pods', async () => {
+  // The server's table of the real pods is repeated in the browser.
+  await page.route(/\/api\/v1\/pods\?limit=500/, async (route) => {
+    const first = Number(new URL(route.request().url()).searchParams.get('continue'));
+    const table = await (await route.fetch({ url: `${url}/api/v1/namespaces/${namespace}/pods` })).json();
+    const [{ cells, object }] = table.rows;
+    table.rows = Array.from({ length: 500 }, (_, index) => (
+      { cells, object: { metadata: { ...object.metadata, name: `pod-${String(first + index).padStart(5, '0')}` } } }
+    ));
+    table.metadata.continue = first + 500 < POD_COUNT ? String(first + 500) : '';
+    await route.fulfill({ json: table });
   });
-  console.log(`10,000 rows: the slowest frame took ${Math.round(slowest)} ms`);
-  assert.ok(rows > 10 && rows < 100, `${rows} rows are rendered`);
-  assert.match(last, /^pod-09999/);
+  await show('r/core/v1/pods?q=pod-');
+  await see(/10,00\d items/);
+  const frames = await page.locator('.table').evaluate(async (table) => {
+    const times = [];
+    for (let i = 0; i <= 200; i += 1) {
+      table.scrollTop += 100;
+      times.push(await new Promise(requestAnimationFrame));
+    }
+    table.scrollTop = table.scrollHeight;
+    return times.slice(1).map((time, index) => time - times[index]).sort((a, b) => a - b);
+  });
+  console.log(`10,000 pods: half of the frames took ${frames[100].toFixed(0)} ms, the slowest ${frames[199].toFixed(0)} ms`);
+  await link('pod-09999').waitFor();
+  assert.ok(await page.getByRole('row').count() < 100);
 });
 
-await step('works on a phone and in dark mode', async () => {
-  await page.setViewportSize(PHONE);
-  const views = { overview: '', pods: 'r/core/v1/pods', nodes: 'nodes', events: 'events' };
-  for (const [name, fragment] of Object.entries(views)) {
-    await show(fragment);
-    await page.locator('h1').waitFor();
-    await page.locator('.problems, td').first().waitFor({ state: 'attached' });
-    const width = await page.evaluate(() => document.documentElement.scrollWidth);
-    assert.ok(width <= PHONE.width, `${name} is ${width} pixels wide`);
-    await screenshot(`phone-${name}`);
-  }
-  await page.emulateMedia({ colorScheme: 'dark' });
-  await screenshot('phone-dark');
+await step('keeps the chosen theme', async () => {
+  await show('nodes');
+  await button('Theme').click();
+  await page.getByRole('menuitemradio', { name: 'Dark' }).click();
+  await page.reload();
+  await heading('Nodes').waitFor();
+  assert.equal(await page.evaluate(() => getComputedStyle(document.documentElement).colorScheme), 'dark');
 });
 
 await step('logs out', async () => {
@@ -213,5 +239,4 @@ await step('logs out', async () => {
   assert.equal(await page.evaluate(() => sessionStorage.getItem('kybern-session')), null);
 });
 
-await browser.close();
-assert.deepEqual(violations, []);
+await finish();

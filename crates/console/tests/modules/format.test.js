@@ -4,7 +4,7 @@ import { apiPath, toError, warnings, withQuery } from '../../assets/api.js';
 import {
   formatBytes, formatContainerState, formatCores, formatDuration, formatSelector, parseQuantity, stripControlSequences,
 } from '../../assets/format.js';
-import { limitOf, podQuery } from '../../assets/object.js';
+import { limitOf, podQuery } from '../../assets/summary.js';
 import { parseDiscovery } from '../../assets/resources.js';
 import { href, objectPath, parseObjectPath, parseRoute } from '../../assets/router.js';
 

@@ -61,7 +61,8 @@ test('problems are described in sentences, most severe first', () => {
     'Pod db-0 in shop waits for a node or a volume.',
     'Pod odd in shop has the status Sleeping.',
   ]);
-  assert.equal(found[2].link, '#/r/core/v1/pods?ns=shop&q=web');
+  assert.equal(found[2].link, '#/r/core/v1/pods/shop/web-5d9f-a');
+  assert.deepEqual(found[2].subjects, ['Pod/shop/web-5d9f-a', 'Pod/shop/web-5d9f-b']);
   assert.equal(found[4].link, '#/r/core/v1/pods/shop/db-0');
   assert.deepEqual(summarize({ nodes, pods }, found), [
     '1 of 2 nodes is ready.', 'There are 5 pods.', '6 problems need your attention.',

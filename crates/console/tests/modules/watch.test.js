@@ -1,9 +1,8 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { ApiError } from '../../assets/api.js';
-import {
-  LineReader, actionAfterError, applyEvents, keyOf, listAndWatch, listItems, retryDelay,
-} from '../../assets/watch.js';
+import { LineReader } from '../../assets/stream.js';
+import { actionAfterError, applyEvents, keyOf, listAndWatch, listItems, retryDelay } from '../../assets/watch.js';
 
 const object = (name, resourceVersion, more = {}) => ({ metadata: { name, namespace: 'a', resourceVersion }, ...more });
 
@@ -47,7 +46,7 @@ test('the error code determines whether to list again, poll, retry or stop', () 
   assert.deepEqual([410, 401, 403, 405, 429].map((code) => next(code, true)),
     ['list', 'stop', 'poll', 'poll', 'retry']);
   assert.equal(retryDelay(0, 1), 500);
-  assert.equal(retryDelay(50, 1), 30_000);
+  assert.equal(retryDelay(50, 1), 10_000);
   assert.equal(retryDelay(1, 0), 500);
 });
 

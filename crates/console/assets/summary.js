@@ -1,0 +1,138 @@
+// The first tab of an object: why it fails, its connections, its usage, its pods and its description.
+
+import { apiPath } from './api.js';
+import { usageCharts } from './chart.js';
+import { contentCards, detailsCard } from './describe.js';
+import { diagnosePod, lastLogLines } from './diagnosis.js';
+import { el, render, throttle } from './dom.js';
+import { formatSelector, parseQuantity } from './format.js';
+import { ownerOf } from './health.js';
+import { followTable, tableView } from './list.js';
+import { RelationMap } from './map.js';
+import { PODS, REPLICA_SETS, WORKLOADS, findResource } from './resources.js';
+import { card, notice, objectLink } from './ui.js';
+import { NODE_METRICS, POD_METRICS, followSeries } from './usage.js';
+import { followList, keyOf } from './watch.js';
+
+/** @import { ObjectView } from './object.js' */
+/** @import { KubeObject } from './resources.js' */
+
+const EXCERPT_LINES = 5;
+
+/**
+ * Returns the sum of the containers' limits, or 0 if any container has no limit.
+ * @param {KubeObject[]} containers
+ * @param {string} resource
+ */
+export function limitOf(containers, resource) {
+  const limits = containers.map(({ resources }) => parseQuantity(resources?.limits?.[resource]));
+  return limits.reduce((sum, limit) => sum + limit, 0) || 0;
+}
+
+/**
+ * Returns the parameters that select the pods of an object, or null if it has none.
+ * @param {string} kind
+ * @param {KubeObject} object
+ * @returns {{ fieldSelector?: string, labelSelector?: string } | null}
+ */
+export function podQuery(kind, { metadata, spec }) {
+  if (kind === 'Node') return { fieldSelector: `spec.nodeName=${metadata.name}` };
+  if (kind === 'Service') {
+    return spec.selector ? { labelSelector: formatSelector({ matchLabels: spec.selector }) } : null;
+  }
+  const hasSelector = spec?.selector?.matchLabels || spec?.selector?.matchExpressions;
+  const isWorkload = ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job'].includes(kind);
+  return isWorkload && hasSelector ? { labelSelector: formatSelector(spec.selector) } : null;
+}
+
+/**
+ * Returns the link to the history of a pod's workload, or null if it has none.
+ * @param {KubeObject} pod
+ */
+function historyLink(pod) {
+  const { namespace, ownerReferences = [], labels } = pod.metadata;
+  const owner = ownerReferences.find(({ controller }) => controller)?.kind;
+  const kind = owner === 'ReplicaSet' && labels?.['pod-template-hash'] ? 'Deployment' : owner;
+  const metadata = { namespace, name: ownerOf(pod) };
+  return Object.hasOwn(WORKLOADS, kind)
+    ? objectLink(WORKLOADS[kind], { metadata }, `See what changed in ${kind} ${metadata.name}`, 'history')
+    : null;
+}
+
+/**
+ * Returns a function that shows why the first failing one of some pods fails.
+ * @param {HTMLElement} parent
+ * @param {boolean} namesPod
+ * @param {AbortSignal} signal
+ * @returns {(pods: KubeObject[]) => void}
+ */
+function diagnosisView(parent, namesPod, signal) {
+  let shown = '';
+  return async (pods) => {
+    const pod = pods.find(diagnosePod);
+    const diagnosis = pod && diagnosePod(pod);
+    const key = JSON.stringify([pod?.metadata.uid, diagnosis]);
+    if (key === shown) return;
+    shown = key;
+    const excerpt = diagnosis && await lastLogLines(pod, diagnosis, EXCERPT_LINES, signal);
+    if (key !== shown) return;
+    render(parent, diagnosis && notice('bad',
+      el('strong', {}, namesPod && ['Pod ', objectLink(PODS, pod), ': '], diagnosis.cause),
+      (excerpt || diagnosis.detail) && el('pre', {}, excerpt || diagnosis.detail),
+      el('p', {}, diagnosis.remedy),
+      el('p', { class: 'links' }, diagnosis.log && objectLink(PODS, pod, 'Open the whole log', 'log'), historyLink(pod))));
+  };
+}
+
+/**
+ * @param {HTMLElement} charts
+ * @param {ObjectView} view
+ */
+function showUsage(charts, { apiResource: { knownKind: kind }, object: { metadata, status, spec }, signal }) {
+  if (kind !== 'Node' && kind !== 'Pod') return;
+  const limits = ['cpu', 'memory'].map((resource) => (
+    kind === 'Node' ? parseQuantity(status?.allocatable?.[resource]) : limitOf(spec.containers, resource)
+  ));
+  const path = apiPath(kind === 'Node' ? NODE_METRICS : POD_METRICS, metadata.namespace, metadata.name);
+  followSeries(path, { hasHistory: kind === 'Node', signal }, (series) => {
+    render(charts, usageCharts(series, limits[0], limits[1]));
+  });
+}
+
+/** @param {ObjectView} view */
+export async function showSummary(view) {
+  const { main, apiResource: { knownKind: kind }, object, observers, signal } = view;
+  const { namespace } = object.metadata;
+  const [podResource, replicaSets] = await Promise.all([findResource(PODS), findResource(REPLICA_SETS)]);
+  if (signal.aborted) return;
+  const query = podQuery(kind, object);
+  const [diagnosis, charts, left, right] = ['', 'charts', 'stack', 'stack'].map((name) => el('div', { class: name }));
+  const diagnose = diagnosisView(diagnosis, kind !== 'Pod', signal);
+  const map = new RelationMap(view, [(query || kind === 'Pod') && 'Pod', kind === 'Deployment' && 'ReplicaSet']);
+  const update = () => {
+    const cards = contentCards(kind, view.object);
+    render(left, detailsCard(kind, view.object), cards.slice(1));
+    render(right, cards[0]);
+    if (kind === 'Pod') diagnose([view.object]);
+  };
+  observers.push(throttle(update, 500));
+  update();
+  showUsage(charts, view);
+  main.append(diagnosis, map.node, charts);
+  if (kind === 'Deployment') {
+    const onchange = (list) => map.setItems(replicaSets, list.items.values());
+    followList(apiPath(REPLICA_SETS, namespace), { query, signal, onchange });
+  }
+  if (query) {
+    const pods = tableView('Pods', keyOf, '', 'There are no pods.');
+    const onchange = ({ items }) => {
+      if (kind === 'Node') return;
+      map.setItems(podResource, items.values());
+      diagnose([...items.values()]);
+    };
+    const includeObject = kind !== 'Node' && 'Object';
+    followTable(pods, podResource, namespace, { query: { ...query, includeObject }, signal, onchange });
+    main.append(card(['Pods', pods.count], pods.message, pods.table.node));
+  }
+  main.append(el('div', { class: 'columns' }, left, right));
+}

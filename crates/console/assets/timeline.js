@@ -1,0 +1,267 @@
+// Builds an object's history from three sources: its past states, which the servers keep for a few minutes, the
+// revisions of a workload, and the last write of each field manager. Nothing here touches the DOM or the network.
+
+import { toYaml } from './yaml.js';
+
+/** @import { KubeObject } from './resources.js' */
+
+/**
+ * @typedef {object} Revision
+ * @property {number} number
+ * @property {KubeObject} template
+ * @property {string} [time] Missing if the revision was rolled back to, because its object then has an older time.
+ * @property {string} [cause]
+ */
+
+/**
+ * @typedef {object} Entry
+ * @property {string} verb
+ * @property {string[]} authors Field managers. Empty if they are not known.
+ * @property {string} [time]
+ * @property {Revision} [revision]
+ * @property {KubeObject} [before] The content before the change, if it is known.
+ * @property {KubeObject} [after]
+ * @property {boolean} [isTemplateOnly] True if `before` and `after` only contain the pod template.
+ * @property {string[]} [fields] The fields that were written, if their values are not known.
+ */
+
+const LAST_APPLIED = 'kubectl.kubernetes.io/last-applied-configuration';
+const REVISION = 'deployment.kubernetes.io/revision';
+/** Annotations that programs use for their own bookkeeping. */
+const BOOKKEEPING = [LAST_APPLIED, REVISION, 'deprecated.daemonset.template.generation'];
+/** Milliseconds within which a write and the creation of a revision count as the same change. */
+const SAME_TIME = 3000;
+
+/**
+ * @param {Record<string, any> | undefined} map
+ * @param {(key: string) => boolean} isKept
+ */
+function filterKeys(map, isKept) {
+  const entries = Object.entries(map ?? {}).filter(([key]) => isKept(key));
+  return entries.length > 0 ? Object.fromEntries(entries) : undefined;
+}
+
+/**
+ * Returns the part of an object that its users write.
+ * @param {KubeObject} object
+ * @returns {KubeObject}
+ */
+export function contentOf(object) {
+  const { name, labels, annotations } = object.metadata;
+  return {
+    ...filterKeys(object, (key) => !['apiVersion', 'kind', 'status'].includes(key)),
+    metadata: { name, labels, annotations: filterKeys(annotations, (key) => !BOOKKEEPING.includes(key)) },
+  };
+}
+
+/**
+ * @param {unknown} a
+ * @param {unknown} b
+ */
+export function isSame(a, b) {
+  return toYaml(a ?? null) === toYaml(b ?? null);
+}
+
+/**
+ * Returns `current` with the content of an entry. Its identity, owners, finalizers and status stay.
+ * @param {KubeObject} current
+ * @param {Pick<Entry, 'after' | 'isTemplateOnly'>} entry
+ * @returns {KubeObject}
+ */
+export function withContent(current, { after, isTemplateOnly }) {
+  if (isTemplateOnly) return { ...current, spec: { ...current.spec, template: after.spec.template } };
+  const { apiVersion, kind, metadata, status } = current;
+  const annotations = { ...after.metadata.annotations, ...filterKeys(metadata.annotations, (key) => BOOKKEEPING.includes(key)) };
+  return { ...after, apiVersion, kind, metadata: { ...metadata, labels: after.metadata.labels, annotations }, status };
+}
+
+/**
+ * Returns two contents as YAML for a diff. The values of a Secret are hidden, but it shows which have changed.
+ * @param {string} kind
+ * @param {KubeObject} before
+ * @param {KubeObject} after
+ */
+export function diffTexts(kind, before, after) {
+  return [before, after].map((content) => {
+    if (kind !== 'Secret' || !content.data) return toYaml(content);
+    const hide = ([key, value]) => [key, value === before.data?.[key] ? 'hidden' : 'hidden, new value'];
+    return toYaml({ ...content, data: Object.fromEntries(Object.entries(content.data).map(hide)) });
+  });
+}
+
+/**
+ * Returns the revisions of a workload, oldest first.
+ * @param {KubeObject} workload
+ * @param {KubeObject[]} items ReplicaSets or ControllerRevisions. Those of other owners are ignored.
+ * @returns {Revision[]}
+ */
+export function revisionsOf(workload, items) {
+  const owned = items.filter(({ metadata }) => metadata.ownerReferences?.some(({ uid }) => uid === workload.metadata.uid));
+  const revisions = owned.map(({ metadata, spec, data, revision }) => {
+    const template = filterKeys((spec ?? data?.spec)?.template, (key) => key !== '$patch');
+    const labels = filterKeys(template?.metadata?.labels, (key) => key !== 'pod-template-hash');
+    return {
+      number: Number(revision ?? metadata.annotations?.[REVISION]),
+      template: template && { ...template, metadata: { ...template.metadata, labels } },
+      time: metadata.annotations?.[`${REVISION}-history`] ? undefined : metadata.creationTimestamp,
+      cause: metadata.annotations?.['kubernetes.io/change-cause'],
+    };
+  }).filter(({ number, template }) => number > 0 && template).sort((a, b) => a.number - b.number);
+  const isReused = (/** @type {Revision} */ { time, number }) => revisions.some((old) => old.number < number && old.time > time);
+  return revisions.map((revision) => (isReused(revision) ? { ...revision, time: undefined } : revision));
+}
+
+/**
+ * Returns the part of a value that one key of a managed field set stands for.
+ * @param {any} value
+ * @param {string} key
+ */
+function member(value, key) {
+  const name = key.slice(2);
+  if (key.startsWith('f:')) return value?.[name];
+  if (!Array.isArray(value)) return undefined;
+  if (key.startsWith('i:')) return value[Number(name)];
+  const wanted = JSON.parse(name);
+  if (key.startsWith('v:')) return value.find((item) => isSame(item, wanted));
+  return value.find((item) => Object.entries(wanted).every(([field, expected]) => item[field] === expected));
+}
+
+/**
+ * Returns true if one of the fields in a managed field set differs between two values.
+ * @param {Record<string, any>} fields
+ * @param {any} before
+ * @param {any} after
+ */
+function ownsChange(fields, before, after) {
+  const keys = Object.keys(fields);
+  if (keys.length === 0) return !isSame(before, after);
+  return keys.some((key) => key !== '.' && ownsChange(fields[key], member(before, key), member(after, key)));
+}
+
+/**
+ * Returns the paths in a managed field set, down to `depth`.
+ * @param {Record<string, any>} fields
+ * @returns {string[]}
+ */
+function fieldPaths(fields, depth = 3) {
+  return Object.keys(fields).filter((key) => key.startsWith('f:') && !BOOKKEEPING.includes(key.slice(2))).flatMap((key) => {
+    const children = Object.keys(fields[key]).filter((child) => child.startsWith('f:'));
+    if (depth === 1 || children.length === 0) return [key.slice(2)];
+    return fieldPaths(fields[key], depth - 1).map((path) => `${key.slice(2)}.${path}`);
+  });
+}
+
+/**
+ * Returns the entries of an object's managed fields, without those for its status.
+ * @param {KubeObject} object
+ * @returns {KubeObject[]}
+ */
+function writesOf({ metadata }) {
+  return (metadata.managedFields ?? []).filter(({ subresource, fieldsV1 }) => subresource !== 'status' && fieldsV1);
+}
+
+/**
+ * @param {string} a
+ * @param {string} b
+ */
+function areNear(a, b) {
+  return Math.abs(Date.parse(a) - Date.parse(b)) <= SAME_TIME;
+}
+
+/** @param {KubeObject[]} writes */
+function managers(writes) {
+  return [...new Set(writes.map(({ manager }) => manager))];
+}
+
+/**
+ * Returns the entry for the change between two consecutive states.
+ * @param {KubeObject} previous
+ * @param {KubeObject} object
+ * @returns {Entry}
+ */
+function changeEntry(previous, object) {
+  const [before, after] = [contentOf(previous), contentOf(object)];
+  const old = writesOf(previous);
+  const renewed = writesOf(object).filter(({ manager, time }) => !old.some((write) => write.manager === manager && write.time === time));
+  const owners = writesOf(object).filter(({ fieldsV1 }) => ownsChange(fieldsV1, before, after));
+  // A manager that has only removed fields owns none of the change, and may leave no trace at all.
+  const writes = [owners.filter((write) => renewed.includes(write)), owners, renewed].find(({ length }) => length > 0) ?? [];
+  const time = writes.map((write) => write.time).filter(Boolean).sort().at(-1);
+  return { verb: 'Changed', authors: managers(writes), time, before, after };
+}
+
+/**
+ * Returns the entries for a workload's revisions, oldest first. Managed fields only know the last writer of a field, so
+ * a revision gets no author if a later one has changed the same manager's fields.
+ * @param {Revision[]} revisions
+ * @param {KubeObject} object The state of the workload at the last of these revisions.
+ * @returns {Entry[]}
+ */
+function revisionEntries(revisions, object) {
+  const contents = revisions.map(({ template }) => ({ spec: { template } }));
+  return revisions.map((revision, index) => {
+    const [before, after] = [contents[index - 1], contents[index]];
+    const owners = writesOf(object).filter(({ fieldsV1 }) => ownsChange(fieldsV1, before, after));
+    const isNear = ({ time }) => areNear(time, revision.time);
+    const later = contents.slice(index + 1);
+    const lasting = owners.filter(({ fieldsV1 }) => !later.some((content) => ownsChange(fieldsV1, after, content)));
+    // Without the previous revision, every field looks changed, so only the time can tell.
+    const writes = before ? lasting : owners.filter(isNear);
+    const verb = revision.number === 1 ? 'Created' : 'Changed';
+    return { verb, authors: managers(writes), time: revision.time, revision, before, after, isTemplateOnly: true };
+  });
+}
+
+/**
+ * Returns the entries for the time before the oldest known state, oldest first.
+ * @param {KubeObject} oldest
+ * @param {Revision[]} revisions
+ * @returns {Entry[]}
+ */
+function olderEntries(oldest, revisions) {
+  const entries = revisionEntries(revisions, oldest);
+  const created = oldest.metadata.creationTimestamp;
+  if (entries[0]?.verb !== 'Created') {
+    entries.unshift({ verb: 'Created', authors: managers(writesOf(oldest).filter(({ time }) => areNear(time, created))), time: created });
+  }
+  for (const { manager, time, fieldsV1 } of writesOf(oldest)) {
+    const fields = fieldPaths(fieldsV1);
+    const isShown = entries.some((entry) => entry.authors.includes(manager) && (!entry.time || areNear(entry.time, time)));
+    if (isShown || fields.length === 0) continue;
+    const position = entries.findIndex((entry) => entry.time > time);
+    entries.splice(position < 0 ? entries.length : position, 0, { verb: 'Changed', authors: [manager], time, fields });
+  }
+  // The newest of these entries has led to the oldest state, which can therefore be put back as a whole.
+  if (!entries.at(-1).after) entries.at(-1).after = contentOf(oldest);
+  return entries;
+}
+
+/**
+ * Returns an object's history, newest first. Changes of its status are left out.
+ * @param {{ type?: string, object: KubeObject }[]} states The items of an `ObjectHistory`, newest first. At least one.
+ * @param {Revision[]} revisions
+ * @returns {Entry[]}
+ */
+export function buildTimeline(states, revisions) {
+  /** @type {Entry[]} */
+  const recent = [];
+  const unclaimed = new Set(revisions);
+  states.forEach(({ type, object }, index) => {
+    const previous = states[index + 1]?.object;
+    const time = object.metadata.creationTimestamp;
+    /** @type {Entry} */
+    let entry;
+    if (type === 'DELETED') entry = { verb: 'Deleted', authors: [] };
+    else if (type === 'ADDED') entry = { verb: 'Created', authors: managers(writesOf(object)), time, after: contentOf(object) };
+    else if (previous && !isSame(contentOf(previous), contentOf(object))) entry = changeEntry(previous, object);
+    else return;
+    const template = entry.after?.spec?.template;
+    if (!isSame(template, entry.before?.spec?.template)) {
+      entry.revision = [...unclaimed].findLast((revision) => isSame(revision.template, template));
+      unclaimed.delete(entry.revision);
+    }
+    recent.push(entry);
+  });
+  const { type, object: oldest } = states.at(-1);
+  return type === 'ADDED' ? recent : [...recent, ...olderEntries(oldest, [...unclaimed]).reverse()];
+}

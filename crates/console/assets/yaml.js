@@ -1,0 +1,130 @@
+// The little that the page knows about YAML: enough to colour it, to print objects for diffs, and to find out where a
+// document must be sent. Only the server parses YAML.
+
+/** @typedef {[type: string, text: string]} Token The type is a CSS class, or empty. */
+
+/** Longer lines are not coloured. */
+const MAX_LINE_LENGTH = 2000;
+const QUOTED = String.raw`"(?:[^"\\]|\\.)*"|'[^']*'`;
+const KEY = new RegExp(String.raw`^(${QUOTED}|[^\s#"'{[](?:[^:#]|:(?=\S))*):(?= |$)`);
+const VALUE = new RegExp(String.raw`^( *)(${QUOTED}|(?:[^#]|(?<=\S)#)*)(.*)$`);
+const LITERAL = /^(true|false|null|~|[-+]?\d+(\.\d+)?([eE][-+]?\d+)?) *$/;
+const BLOCK_START = /(^|[:-] )[|>][-+\d]*$/;
+
+/**
+ * Returns for each line whether it belongs to a block scalar.
+ * @param {string[]} lines
+ */
+export function blockScalarLines(lines) {
+  let parentIndent = Infinity;
+  return lines.map((line) => {
+    const indent = line.search(/\S/);
+    if (indent > parentIndent || (indent < 0 && parentIndent < Infinity)) return true;
+    const startsBlock = BLOCK_START.test(line.slice(-8));
+    parentIndent = startsBlock ? (line.includes(': ') ? line.search(/[^ -]/) : indent) : Infinity;
+    return false;
+  });
+}
+
+/**
+ * Splits a line into tokens, whose texts add up to the line.
+ * @param {string} line
+ * @param {boolean} [isInBlock]
+ * @returns {Token[]}
+ */
+export function tokenize(line, isInBlock = false) {
+  if (isInBlock) return [['string', line]];
+  if (line.length > MAX_LINE_LENGTH) return [['', line]];
+  if (line === '---') return [['comment', line]];
+  const [lead] = /^ *(- +)*/.exec(line);
+  const key = KEY.exec(line.slice(lead.length))?.[1] ?? '';
+  const rest = line.slice(lead.length + key.length + (key ? 1 : 0));
+  const [, space = '', value = rest, tail = ''] = VALUE.exec(rest) ?? [];
+  const type = LITERAL.test(value) ? 'literal' : /^[|>{[]/.test(value) ? '' : 'string';
+  /** @type {Token[]} */
+  const tokens = [
+    ['', lead], ['key', key], ['', `${key && ':'}${space}`], [type, value], [/^ *#/.test(tail) ? 'comment' : '', tail],
+  ];
+  return tokens.filter(([, text]) => text);
+}
+
+/** @param {unknown} value */
+function scalar(value) {
+  const isPlain = typeof value === 'string' && /^[\w/.][\w/.@=+:, -]*$/.test(value) && !/: |[: ]$/.test(value)
+    && !LITERAL.test(value);
+  return isPlain ? value : JSON.stringify(value);
+}
+
+/**
+ * @param {any} value
+ * @returns {string[]}
+ */
+function yamlLines(value) {
+  const isBlock = (/** @type {any} */ item) => typeof item === 'object' && item !== null && Object.keys(item).length > 0;
+  const indented = (/** @type {string[]} */ lines) => lines.map((line) => `  ${line}`);
+  if (typeof value === 'string' && value.includes('\n')) {
+    return [value.endsWith('\n') ? '|' : '|-', ...value.replace(/\n$/, '').split('\n')];
+  }
+  if (!isBlock(value)) return [scalar(value)];
+  if (Array.isArray(value)) {
+    return value.map(yamlLines).flatMap(([first, ...rest]) => [`- ${first}`, ...indented(rest)]);
+  }
+  // The name comes first, so that a diff shows which item of a list has changed.
+  const keys = Object.keys(value).filter((key) => value[key] !== undefined).sort();
+  return keys.sort((a, b) => Number(b === 'name') - Number(a === 'name')).flatMap((key) => {
+    const lines = yamlLines(value[key]);
+    if (isBlock(value[key])) return [`${scalar(key)}:`, ...(Array.isArray(value[key]) ? lines : indented(lines))];
+    return [`${scalar(key)}: ${lines[0]}`, ...indented(lines.slice(1))];
+  });
+}
+
+/**
+ * Prints a JSON value for people to read, with its keys in a fixed order. The result is never sent to the server.
+ * @param {unknown} value
+ */
+export function toYaml(value) {
+  return yamlLines(value).join('\n');
+}
+
+/**
+ * Splits a text into its documents, and leaves out the empty ones. Each keeps its line numbers, for error messages.
+ * @param {string} text
+ * @returns {{ text: string, line: number }[]}
+ */
+export function splitDocuments(text) {
+  const documents = [{ lines: [], line: 1 }];
+  text.split(/\r?\n/).forEach((line, index) => {
+    if (/^---(\s+(#.*)?)?$/.test(line)) documents.push({ lines: [], line: index + 2 });
+    else documents.at(-1).lines.push(line);
+  });
+  return documents
+    .filter(({ lines }) => lines.some((line) => /^\s*[^\s#]/.test(line)))
+    .map(({ lines, line }) => ({ text: lines.join('\n'), line }));
+}
+
+/**
+ * Returns the fields of a YAML or JSON document that determine its URL. If one of them is misread, the server refuses
+ * the document, because it does not match the URL.
+ * @param {string} text
+ * @returns {{ apiVersion?: string, kind?: string, namespace?: string, name?: string }}
+ */
+export function readHeader(text) {
+  try {
+    const { apiVersion, kind, metadata } = JSON.parse(text);
+    return { apiVersion, kind, namespace: metadata?.namespace, name: metadata?.name };
+  } catch {
+    // It is not JSON.
+  }
+  const lines = text.split('\n').filter((line) => /^\s*[^\s#]/.test(line));
+  const margin = ' '.repeat(Math.max(0, lines[0]?.search(/\S/)));
+  /** @type {(source: string, before: string, key: string) => string | undefined} */
+  const field = (source, before, key) => new RegExp(`${before}["']?${key}["']?: +["']?([^\\s"',}]+)`, 'm').exec(source)?.[1];
+  const start = lines.findIndex((line) => line.startsWith(`${margin}metadata:`));
+  const end = lines.findIndex((line, index) => index > start && line.search(/\S/) <= margin.length);
+  const section = start < 0 ? [] : lines.slice(start, end < 0 ? undefined : end);
+  const isFlow = /^ *metadata: *\{/.test(section[0]);
+  const source = isFlow ? section.join(' ').replace(/(?<!metadata: *)\{[^{}]*\}/g, '') : section.slice(1).join('\n');
+  const before = isFlow ? '[{,] *' : `^${/^ */.exec(source)[0]}`;
+  const [apiVersion, kind] = ['apiVersion', 'kind'].map((key) => field(text, `^${margin}`, key));
+  return { apiVersion, kind, namespace: field(source, before, 'namespace'), name: field(source, before, 'name') };
+}

@@ -1,0 +1,94 @@
+// Starts Chromium for the console's tests. KYBERN_PLAYWRIGHT is Playwright's directory, and screenshots go to
+// KYBERN_SCREENSHOTS if it is set. With CONSOLE_ASSETS, the page's files come from that directory instead of the
+// binary, so that a change can be tried without a build.
+
+import assert from 'node:assert/strict';
+import { existsSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+
+const { KYBERN_PLAYWRIGHT, KYBERN_SCREENSHOTS, CONSOLE_ASSETS, CHROMIUM = '/usr/bin/chromium' } = process.env;
+const { chromium } = createRequire(join(KYBERN_PLAYWRIGHT, 'index.js'))('playwright-core');
+
+export const DESKTOP = { width: 1360, height: 860 };
+export const PHONE = { width: 390, height: 844 };
+
+const browser = await chromium.launch({
+  executablePath: CHROMIUM,
+  args: [
+    '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking',
+    '--disable-component-update', '--disable-sync',
+  ],
+});
+
+/** Requests to other hosts, uncaught errors and violations of the content security policy. */
+const violations = [];
+
+async function serveAsset(route) {
+  const path = join(CONSOLE_ASSETS, new URL(route.request().url()).pathname.split('/')[2] ?? 'index.html');
+  if (!existsSync(path)) return route.fallback();
+  const policy = path.endsWith('.html') && (await route.fetch()).headers()['content-security-policy'];
+  return route.fulfill({ path, headers: policy ? { 'content-security-policy': policy } : {} });
+}
+
+/**
+ * Opens a browser profile of its own for the console at `url`, and returns its page with helpers.
+ * @param {string} url
+ */
+export async function openBrowser(url) {
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP });
+  context.setDefaultTimeout(Number(process.env.CONSOLE_TIMEOUT_MS ?? 90_000));
+  if (CONSOLE_ASSETS) {
+    await context.route(/\/console(\/[\w.]+)?$/, serveAsset);
+    // A page that Playwright serves does not count as local, so it needs this for WebSockets to its own origin.
+    await context.grantPermissions(['local-network-access'], { origin: url });
+  }
+  context.on('request', (request) => {
+    if (new URL(request.url()).origin !== url) violations.push(`request to ${request.url()}`);
+  });
+  context.on('weberror', (event) => violations.push(`error: ${event.error().stack ?? event.error()}`));
+  context.on('console', (message) => {
+    if (/Content Security Policy|Trusted/i.test(message.text())) violations.push(message.text());
+  });
+  const page = await context.newPage();
+  const role = (kind, parent = page) => (name) => parent.getByRole(kind, { name, exact: true });
+  const screenshot = (name, options) => (
+    KYBERN_SCREENSHOTS && page.screenshot({ path: join(KYBERN_SCREENSHOTS, `${name}.png`), ...options })
+  );
+  return {
+    context,
+    page,
+    screenshot,
+    button: role('button'),
+    link: role('link'),
+    heading: role('heading'),
+    menuItem: role('menuitem'),
+    dialogButton: role('button', page.getByRole('dialog')),
+    tab: role('link', page.locator('.tabs')),
+    /** Waits until a text is visible. */
+    see: (text) => page.getByText(text).filter({ visible: true }).first().waitFor(),
+    show: (fragment) => page.goto(`${url}/console#/${fragment}`),
+    async logIn(token) {
+      await page.goto(`${url}/console`);
+      await page.getByLabel('Token').fill(token);
+      await page.keyboard.press('Enter');
+      await page.getByRole('heading', { name: /^Overview/ }).waitFor();
+    },
+    async step(name, action) {
+      try {
+        await action();
+      } catch (error) {
+        await screenshot('failure');
+        throw new Error(`${name}: ${error.message}\n${violations.join('\n')}`, { cause: error });
+      }
+      console.log(`ok ${name}`);
+    },
+  };
+}
+
+/** Ends the program, and fails if a page has misbehaved. */
+export async function finish() {
+  await browser.close();
+  assert.deepEqual(violations, []);
+  process.exit(0);
+}
