@@ -34,7 +34,8 @@ export function isAllowed(verb, { group, plural }, { namespace, name, subresourc
     const apiVersion = 'authorization.k8s.io/v1';
     const review = { apiVersion, kind: 'SelfSubjectAccessReview', spec: { resourceAttributes } };
     const answer = sendJson('POST', `/apis/${apiVersion}/selfsubjectaccessreviews`, review);
-    answers.set(key, { expires: now + CACHE_PERIOD, isAllowed: answer.then(({ status }) => status.allowed, () => true) });
+    const verdict = answer.then(({ status }) => status.allowed, () => true);
+    answers.set(key, { expires: now + CACHE_PERIOD, isAllowed: verdict });
   }
   return answers.get(key).isAllowed;
 }

@@ -70,7 +70,8 @@ export function rowMenuButton(resourceName, item) {
       title, run: () => { location.hash = href(objectPath(resource, namespace, name, tab)); },
     }));
     // The row may have been rendered again meanwhile.
-    showMenu({ getBoundingClientRect: () => position }, [...links, ...await allowedActions(resource, object, () => {})]);
+    showMenu({ getBoundingClientRect: () => position },
+      [...links, ...await allowedActions(resource, object, () => {})]);
   };
   const anchor = iconButton('more', `Actions for ${name}`, () => open().catch(showFailure));
   return anchor;
@@ -102,7 +103,8 @@ async function toggleCordon(resource, { metadata: { name }, spec }) {
     ? ['Uncordon', 'The node takes new pods again.']
     : ['Cordon', 'The node takes no new pods. Those that it has keep running.'];
   const run = () => patch(apiPath(resource, '', name), { spec: { unschedulable: spec?.unschedulable ? null : true } });
-  if (await confirmDialog({ title: `${action} ${name}?`, action, run }, el('p', {}, text))) toast(`${action}ed ${name}.`);
+  const options = { title: `${action} ${name}?`, action, run };
+  if (await confirmDialog(options, el('p', {}, text))) toast(`${action}ed ${name}.`);
 }
 
 async function deleteObject(resource, { metadata: { name, namespace, uid } }, ondeleted) {

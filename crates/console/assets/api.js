@@ -81,13 +81,24 @@ export async function send(path, options = {}) {
   throw error;
 }
 
+/** Reads a Status that the server has written as YAML, because the request asked for that format. */
+function parseYamlStatus(text) {
+  const field = (name) => {
+    const [, value = '', block = ''] = new RegExp(`^${name}: (.*)((?:\\n(?: .*)?(?=\\n|$))*)`, 'm').exec(text) ?? [];
+    if (value.startsWith('|')) return block.replace(/^ {2}/gm, '').trim();
+    if (value.startsWith("'")) return value.slice(1, -1).replaceAll("''", "'");
+    return value.startsWith('"') ? JSON.parse(value) : value;
+  };
+  return { kind: field('kind'), message: field('message'), reason: field('reason') };
+}
+
 /** Returns the error for a response, whose body is usually a Status. */
 export function toError(code, text) {
   try {
-    const status = JSON.parse(text);
+    const status = text.startsWith('apiVersion:') ? parseYamlStatus(text) : JSON.parse(text);
     if (status.kind === 'Status') return new ApiError(code, status.message, status.reason);
   } catch {
-    // The body is not JSON. It may have come from a proxy.
+    // The body is not a Status. It may have come from a proxy.
   }
   return new ApiError(code, text.trim().slice(0, 500));
 }

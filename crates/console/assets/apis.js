@@ -12,7 +12,8 @@ import { forEachLimited } from './watch.js';
 export async function showApis(main, { path, query }, signal) {
   const isCustomOnly = path[0] === 'custom';
   const title = isCustomOnly ? 'Custom resources' : 'All resources';
-  const resources = (await listableResources({ skipCache: true })).filter((resource) => !isCustomOnly || isCustom(resource));
+  const all = await listableResources({ skipCache: true });
+  const resources = isCustomOnly ? all.filter(isCustom) : all;
   if (signal.aborted) return;
   const view = tableView(title, resourceKey, query.get('q') ?? '', 'The cluster has no custom resources.');
   const ns = query.get('ns') ?? '';

@@ -1,7 +1,9 @@
 // The tiles and cards of the overview.
 
 import { el, relativeTime } from './dom.js';
-import { formatAge, formatBytes, formatCount, formatCpu, formatDuration, parseQuantity, secondsSince } from './format.js';
+import {
+  formatAge, formatBytes, formatCount, formatCpu, formatDuration, parseQuantity, secondsSince,
+} from './format.js';
 import { isReady, lastSeen, nodeState, podState, workloadState } from './health.js';
 import { icon } from './icons.js';
 import { NODES, PODS, WORKLOADS } from './resources.js';
@@ -32,12 +34,12 @@ function tile(iconName, title, { value, note, tone, link }) {
 /**
  * @param {number} good
  * @param {number} total
- * @param {string} fault What the others are.
  */
-function readiness(good, total, fault) {
+function readiness(good, total) {
   if (total === 0) return { value: '0', note: 'none yet' };
   const value = `${good.toLocaleString('en')} of ${total.toLocaleString('en')}`;
-  return good === total ? { value, note: 'ready', tone: 'good' } : { value, note: `${total - good} ${fault}`, tone: 'bad' };
+  if (good === total) return { value, note: 'ready', tone: 'good' };
+  return { value, note: `${total - good} not ready`, tone: 'bad' };
 }
 
 /**
@@ -53,13 +55,13 @@ export function tiles({ nodes, workloads, pods }, report, ns) {
   return [
     report?.servers && serversTile(report.servers),
     nodes && tile('node', 'Nodes', {
-      ...readiness(nodes.filter(isReady).length, nodes.length, 'not ready'), link: href(['nodes'], { ns }),
+      ...readiness(nodes.filter(isReady).length, nodes.length), link: href(['nodes'], { ns }),
     }),
     workloads && tile('workloads', 'Workloads', {
-      ...readiness(workloads.filter(isUp).length, workloads.length, 'not ready'), link: href(['workloads'], { ns }),
+      ...readiness(workloads.filter(isUp).length, workloads.length), link: href(['workloads'], { ns }),
     }),
     pods && tile('pod', 'Pods', {
-      ...readiness(active.filter((pod) => podState(pod).tone === 'good').length, active.length, 'not ready'),
+      ...readiness(active.filter((pod) => podState(pod).tone === 'good').length, active.length),
       link: href(listPath(PODS), { ns }),
     }),
     report?.backup && backupTile(report.backup),
@@ -79,7 +81,9 @@ function serversTile({ hasQuorum, items }) {
 function backupTile({ isScheduled, lastTime, server }) {
   const value = lastTime ? `${formatAge(lastTime)} ago` : 'None yet';
   if (!isScheduled) return tile('backup', 'Last backup', { value, note: 'not scheduled', tone: 'warning' });
-  return tile('backup', 'Last backup', lastTime ? { value, note: `on ${server}`, tone: 'good' } : { value, note: 'scheduled' });
+  return tile('backup', 'Last backup', lastTime
+    ? { value, note: `on ${server}`, tone: 'good' }
+    : { value, note: 'scheduled' });
 }
 
 /** @param {string} notAfter */
@@ -95,7 +99,8 @@ function certificatesTile([first]) {
   if (!first) return tile('certificate', 'Certificates', { value: 'None', note: 'in TLS Secrets' });
   const { text, tone } = expiry(first.notAfter);
   const link = href(objectPath(SECRETS, first.namespace, first.name));
-  return tile('certificate', 'Certificates', { value: text, note: tone === 'bad' ? first.name : 'to first expiry', tone, link });
+  return tile('certificate', 'Certificates',
+    { value: text, note: tone === 'bad' ? first.name : 'to first expiry', tone, link });
 }
 
 /**
@@ -125,7 +130,7 @@ function twoLines(main, ...notes) {
  */
 function worstFirst(items, stateOf) {
   const rank = (/** @type {KubeObject} */ item) => TONE_ORDER.indexOf(stateOf(item).tone);
-  return items.toSorted((a, b) => rank(a) - rank(b)).slice(0, MAX_ROWS);
+  return [...items].sort((a, b) => rank(a) - rank(b)).slice(0, MAX_ROWS);
 }
 
 /**
@@ -165,7 +170,7 @@ export function workloadsCard(workloads, ns) {
  * @param {string} ns
  */
 export function warningsCard(events, ns) {
-  const newest = events.toSorted((a, b) => Date.parse(lastSeen(b)) - Date.parse(lastSeen(a))).slice(0, MAX_ROWS);
+  const newest = [...events].sort((a, b) => Date.parse(lastSeen(b)) - Date.parse(lastSeen(a))).slice(0, MAX_ROWS);
   const rows = newest.map((event) => {
     const { involvedObject: object, reason, message } = event;
     const link = el('a', { href: href(referencePath(object)) }, `${object.kind} ${object.name}`);

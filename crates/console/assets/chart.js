@@ -44,7 +44,9 @@ function clock(time, hasSeconds) {
 
 function chart({ title, points, interval, limit, format, base }) {
   const peak = Math.max(...points.map(([, value]) => value));
-  const yMax = limit * 1.1 >= peak && limit > 0 ? Math.min(limit, axisTop(peak * 1.1, base)) : axisTop(peak * 1.1, base);
+  const yMax = limit * 1.1 >= peak && limit > 0
+    ? Math.min(limit, axisTop(peak * 1.1, base))
+    : axisTop(peak * 1.1, base);
   const [[start], [end, current]] = [points[0], points.at(-1)];
   const share = limit > 0 && `${Math.round((current / limit) * 100)}% of ${format(limit)}`;
   const runs = linePoints(points, yMax, interval);
@@ -63,7 +65,9 @@ function chart({ title, points, interval, limit, format, base }) {
   };
   const label = `${title}: ${format(current)}. Highest since ${clock(start)}: ${format(peak)}.`;
   const isShort = end - start < 180_000;
-  const times = start === end ? ['Recording starts now'] : [start, (start + end) / 2, end].map((at) => clock(at, isShort));
+  const times = start === end
+    ? ['Recording starts now']
+    : [start, (start + end) / 2, end].map((at) => clock(at, isShort));
   return el('figure', { class: `card chart ${title.toLowerCase()}` },
     el('figcaption', {}, el('span', {}, title), el('strong', {}, format(current)), el('small', {}, share)),
     el('div', { class: 'y-axis', 'aria-hidden': 'true' },

@@ -7,7 +7,7 @@ import { blockScalarLines, tokenize } from './yaml.js';
 /** The height of a line in the editor in pixels, as in code.css. */
 const LINE_HEIGHT = 20;
 const MAX_DIFF_LINES = 2000;
-const DIFF_CLASSES = { '+': 'added', '-': 'removed', '…': 'gap' };
+const DIFF_CLASSES = { '+': 'added', '-': 'removed' };
 
 /**
  * @param {string} line
@@ -26,11 +26,13 @@ function highlight(line, isInBlock) {
 export function diffView(from, to) {
   const lines = diff(from, to);
   if (lines.length === 0) return null;
-  const rows = lines.slice(0, MAX_DIFF_LINES).map(([mark, line]) => (
+  const inner = lines.filter(([mark], index) => mark !== '…' || (index > 0 && index < lines.length - 1));
+  const rows = inner.slice(0, MAX_DIFF_LINES).map(([mark, line]) => (
     el('div', { class: DIFF_CLASSES[mark] }, el('b', {}, mark), highlight(line))
   ));
-  const omitted = lines.length > rows.length && el('div', { class: 'gap' }, `${lines.length - rows.length} more lines`);
-  return el('div', { class: 'diff', role: 'group', tabindex: '0', 'aria-label': 'Changes' }, el('div', {}, rows, omitted));
+  const omitted = inner.length > rows.length && el('div', {}, `${inner.length - rows.length} more lines`);
+  return el('div', { class: 'diff', role: 'group', tabindex: '0', 'aria-label': 'Changes' },
+    el('div', {}, rows, omitted));
 }
 
 /**
@@ -90,7 +92,9 @@ export class CodeEditor {
     const visible = this.#lines.slice(first, first + Math.ceil(clientHeight / LINE_HEIGHT) + 2);
     const offset = first * LINE_HEIGHT - scrollTop;
     this.#numbers.replaceChildren(...visible.map((_, index) => el('div', {}, first + index + 1)));
-    this.#colours.replaceChildren(...visible.map((line, index) => el('div', {}, highlight(line, this.#inBlock[first + index]))));
+    this.#colours.replaceChildren(...visible.map((line, index) => (
+      el('div', {}, highlight(line, this.#inBlock[first + index]))
+    )));
     this.#numbers.style.translate = `0 ${offset}px`;
     this.#colours.style.translate = `${-scrollLeft}px ${offset}px`;
   }

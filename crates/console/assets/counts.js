@@ -39,7 +39,9 @@ export async function sectionTabs(section, currentKey, ns, signal) {
   if (keys.length < 2) return null;
   const served = await listableResources();
   /** @type {(path: string[], title: string, isCurrent: boolean) => HTMLElement} */
-  const link = (path, title, isCurrent) => el('a', { href: href(path, { ns }), 'aria-current': isCurrent && 'page' }, title);
+  const link = (path, title, isCurrent) => (
+    el('a', { href: href(path, { ns }), 'aria-current': isCurrent && 'page' }, title)
+  );
   const tabs = keys.flatMap((key) => served.filter((resource) => resourceKey(resource) === key).map((resource) => (
     { key, resource, node: link(listPath(resource), section.kinds[key], key === currentKey) }
   )));
@@ -50,7 +52,9 @@ export async function sectionTabs(section, currentKey, ns, signal) {
     else node.lastChild.textContent = count.toLocaleString('en');
   }, signal);
   const all = section.path[0] !== 'r' && link(section.path, 'All', !currentKey);
-  const nav = el('nav', { class: 'tabs', 'aria-label': `Kinds in ${section.title}` }, all, tabs.map(({ node }) => node));
-  requestAnimationFrame(() => nav.querySelector('[aria-current]')?.scrollIntoView({ block: 'nearest', inline: 'center' }));
+  const nav = el('nav', { class: 'tabs', 'aria-label': `Kinds in ${section.title}` }, all,
+    tabs.map(({ node }) => node));
+  const current = nav.querySelector('[aria-current]');
+  requestAnimationFrame(() => current?.scrollIntoView({ block: 'nearest', inline: 'center' }));
   return nav;
 }

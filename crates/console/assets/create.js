@@ -146,7 +146,8 @@ export function showCreate(main, { query }) {
   };
   const summary = () => {
     const items = [...created.values()].map(({ resource, object, notes }) => (
-      el('li', {}, objectLink(resource, object, `${resource.kind} ${object.metadata.name}`), notes.map((note) => ` ${note}`))
+      el('li', {}, objectLink(resource, object, `${resource.kind} ${object.metadata.name}`),
+        notes.map((note) => ` ${note}`))
     ));
     return items.length > 0 ? [notice('good', 'Created:', el('ul', {}, items))] : [];
   };

@@ -100,7 +100,9 @@ const KIND_FIELDS = {
   Gateway: ({ spec, status }) => [
     ['Class', spec.gatewayClassName],
     ['Addresses', status?.addresses?.map(({ value }) => value).join(', ')],
-    ['Listeners', lines(spec.listeners?.map(({ protocol, hostname = '*', port }) => `${protocol} ${hostname}:${port}`))],
+    ['Listeners', lines(spec.listeners?.map(({ protocol, hostname = '*', port }) => (
+      `${protocol} ${hostname}:${port}`
+    )))],
   ],
   PersistentVolumeClaim: ({ spec, status = {} }) => [
     ['Size', status.capacity?.storage ?? spec.resources?.requests?.storage],
@@ -154,7 +156,8 @@ export function detailsCard(kind, object) {
 function chips(values = {}) {
   // The last applied configuration repeats the object, including the values of a Secret.
   const pairs = Object.entries(values).filter(([key]) => key !== 'kubectl.kubernetes.io/last-applied-configuration');
-  return pairs.length > 0 && el('div', { class: 'chips' }, pairs.map(([key, value]) => el('code', {}, `${key}=${value}`)));
+  return pairs.length > 0 && el('div', { class: 'chips' },
+    pairs.map(([key, value]) => el('code', {}, `${key}=${value}`)));
 }
 
 /** Returns the cards with an object's containers, data, rules and conditions. */
@@ -185,7 +188,8 @@ function dataCard({ data = {}, binaryData = {} }, isSecret) {
   ];
   return entries.length > 0 && card('Data', el('div', { class: 'body' }, entries.map(([key, value]) => (
     el('details', { open: !isSecret }, el('summary', {}, key),
-      el('pre', {}, value.slice(0, MAX_VALUE_LENGTH), value.length > MAX_VALUE_LENGTH && '\n… The YAML tab has the rest.'))
+      el('pre', {}, value.slice(0, MAX_VALUE_LENGTH),
+        value.length > MAX_VALUE_LENGTH && '\n… The YAML tab has the rest.'))
   ))));
 }
 
@@ -209,22 +213,26 @@ function conditionsCard(items) {
 function formatVariable({ name, value = '', valueFrom }) {
   const { configMapKeyRef, secretKeyRef, fieldRef, resourceFieldRef } = valueFrom ?? {};
   const key = configMapKeyRef ?? secretKeyRef;
-  const source = key ? `${secretKeyRef ? 'Secret' : 'ConfigMap'} ${key.name}, ${key.key}` : fieldRef?.fieldPath ?? resourceFieldRef?.resource;
+  const source = key
+    ? `${secretKeyRef ? 'Secret' : 'ConfigMap'} ${key.name}, ${key.key}`
+    : fieldRef?.fieldPath ?? resourceFieldRef?.resource;
   return valueFrom ? `${name} from ${source ?? 'a file'}` : `${name}=${value}`;
 }
 
 function containersCard(pod, hasStates) {
   return card('Containers', containersOf(pod).map(({ container, isInit, status }) => {
-    const { name, image, command = [], args = [], ports, env = [], envFrom = [], volumeMounts = [], resources } = container;
+    const { name, image, command = [], args = [], ports, env = [], envFrom = [], resources } = container;
     const isFailing = status.state?.terminated?.exitCode > 0 || (status.state?.waiting && status.restartCount > 0);
-    const state = status.state?.waiting ? `waiting: ${status.state.waiting.reason}` : formatContainerState(status.state);
+    const state = status.state?.waiting
+      ? `waiting: ${status.state.waiting.reason}`
+      : formatContainerState(status.state);
     const variables = [
       ...env.map(formatVariable),
       ...envFrom.map(({ secretRef, configMapRef }) => (
         `all of ${secretRef ? 'Secret' : 'ConfigMap'} ${(secretRef ?? configMapRef)?.name}`
       )),
     ];
-    const mounts = volumeMounts.filter((mount) => !mount.name.startsWith('kube-api-access-'));
+    const mounts = (container.volumeMounts ?? []).filter((mount) => !mount.name.startsWith('kube-api-access-'));
     return el('div', { class: 'body' },
       el('h3', {}, name, isInit && el('span', { class: 'badge' }, 'init'),
         hasStates && statusText(state || 'not started', isFailing ? 'bad' : status.ready && 'good')),
@@ -237,7 +245,9 @@ function containersCard(pod, hasStates) {
         ['Requests', amounts(resources?.requests)],
         ['Limits', amounts(resources?.limits)],
         ['Environment', lines(variables.map((text) => el('code', {}, text)))],
-        ['Mounts', lines(mounts.map((mount) => `${mount.mountPath} from ${mount.name}${mount.readOnly ? ', read-only' : ''}`))],
+        ['Mounts', lines(mounts.map(({ mountPath, name: volume, readOnly }) => (
+          `${mountPath} from ${volume}${readOnly ? ', read-only' : ''}`
+        )))],
       ]));
   }));
 }

@@ -51,7 +51,8 @@ export function diagnosePod(pod) {
     return { cause: 'The pod was evicted from its node.', detail: pod.status.message, remedy };
   }
   const isDebugger = (/** @type {KubeObject} */ container) => pod.spec.ephemeralContainers?.includes(container);
-  return containersOf(pod).filter(({ container }) => !isDebugger(container)).map(diagnoseContainer).find(Boolean) ?? null;
+  return containersOf(pod).filter(({ container }) => !isDebugger(container)).map(diagnoseContainer).find(Boolean)
+    ?? null;
 }
 
 /**
@@ -74,11 +75,11 @@ function diagnoseContainer({ container: { name, image, resources }, status }) {
   const end = terminated ?? status.lastState?.terminated;
   const isLooping = waiting?.reason === 'CrashLoopBackOff';
   if (!end || (running && status.ready) || (end.exitCode === 0 && !isLooping)) return null;
-  const restarts = status.restartCount > 0 ? `, and was restarted ${formatCount(status.restartCount, 'time')}` : '';
+  const restarts = status.restartCount > 0 ? ` (${formatCount(status.restartCount, 'restart')} so far)` : '';
   const log = { container: name, previous: Boolean(running) };
   if (end.reason === 'OOMKilled') {
     const limit = resources?.limits?.memory;
-    const remedy = limit ? `Raise its memory limit of ${limit}.` : 'Give it a memory request that covers what it needs.';
+    const remedy = limit ? `Raise its memory limit of ${limit}.` : 'Raise its memory request.';
     return { cause: `${subject} ran out of memory${restarts}.`, remedy, log };
   }
   const remedy = end.exitCode === 0
@@ -98,7 +99,8 @@ export async function lastLogLines({ metadata }, { log }, tailLines, signal) {
   if (!log) return '';
   const path = apiPath(PODS, metadata.namespace, metadata.name, 'log');
   try {
-    const response = await send(withQuery(path, { ...log, tailLines, limitBytes: MAX_LOG_BYTES }), { accept: '*/*', signal });
+    const response = await send(withQuery(path, { ...log, tailLines, limitBytes: MAX_LOG_BYTES }),
+      { accept: '*/*', signal });
     return stripControlSequences(await response.text()).trimEnd();
   } catch {
     return '';

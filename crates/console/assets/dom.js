@@ -37,7 +37,8 @@ function isMissing(value) {
  */
 export function render(parent, ...children) {
   const next = el('div', {}, ...children);
-  const expanded = new Map([...parent.querySelectorAll('details')].map((old) => [old.firstChild.textContent, old.open]));
+  const sections = [...parent.querySelectorAll('details')];
+  const expanded = new Map(sections.map((old) => [old.firstChild.textContent, old.open]));
   for (const details of next.querySelectorAll('details')) {
     details.open = expanded.get(details.firstChild.textContent) ?? details.open;
   }

@@ -83,12 +83,16 @@ export async function drain({ metadata: { name } }) {
     while (!signal.aborted) {
       const remaining = await evictablePods(name);
       if (remaining.length === 0) return;
-      if (Date.now() > deadline) throw new Error('Some pods are still there after ten minutes. The node stays cordoned.');
-      const newRisk = remaining.find((pod) => evictionLoss(pod) && !atRisk.some((old) => old.metadata.uid === pod.metadata.uid));
+      if (Date.now() > deadline) {
+        throw new Error('Some pods are still there after ten minutes. The node stays cordoned.');
+      }
+      const newRisk = remaining.find((pod) => evictionLoss(pod)
+        && !atRisk.some((old) => old.metadata.uid === pod.metadata.uid));
       if (newRisk) throw new Error(`The new pod ${keyOf(newRisk)} ${evictionLoss(newRisk)}. Open this dialog again.`);
       const states = [];
       await forEachLimited(remaining, async (pod) => states.push(`${keyOf(pod)} ${await evict(pod)}`), signal);
-      render(progress, el('p', {}, `${formatCount(remaining.length, 'pod')} left. Cancel stops the drain, but keeps the cordon.`),
+      const count = formatCount(remaining.length, 'pod');
+      render(progress, el('p', {}, `${count} left. Cancel stops the drain, but keeps the cordon.`),
         shortList(states.sort()));
       await sleep(RETRY_INTERVAL, signal);
     }
@@ -97,7 +101,8 @@ export async function drain({ metadata: { name } }) {
   const isDone = await confirmDialog({ title: `Drain ${name}?`, action: 'Drain', isDangerous: true, isValid, run },
     el('p', {}, `This cordons the node and evicts ${formatCount(pods.length, 'pod')}. The pods of DaemonSets stay.`),
     atRisk.length > 0 && [
-      shortList(atRisk.map((pod) => `${keyOf(pod)} ${evictionLoss(pod)}`)), el('label', {}, consent, ' Evict these too'),
+      shortList(atRisk.map((pod) => `${keyOf(pod)} ${evictionLoss(pod)}`)),
+      el('label', {}, consent, ' Evict these too'),
     ],
     progress);
   if (isDone) toast(`Drained ${name}.`);

@@ -78,7 +78,9 @@ export async function showEditor({ main, apiResource, object, signal }) {
       try {
         return await send(url, { method: 'PUT', type: YAML, accept: YAML, body });
       } catch (error) {
-        if (error.reason !== 'Conflict' || attempt === MAX_ATTEMPTS || !apiResource.subresources.includes('status')) throw error;
+        if (error.reason !== 'Conflict' || attempt === MAX_ATTEMPTS || !apiResource.subresources.includes('status')) {
+          throw error;
+        }
         const newest = await read();
         if (withoutStatus(newest) !== withoutStatus(base)) throw error;
         body = withVersion(text.value, versionOf(newest));
@@ -124,14 +126,16 @@ export async function showEditor({ main, apiResource, object, signal }) {
     const merged = merge(base, text.value, newest);
     if (merged !== null) {
       setText(newest, merged);
-      return showMessage('warning', 'Somebody else has changed this object. The text now has their changes, too. Review it again.');
+      return showMessage('warning',
+        'Somebody else has changed this object. The text now has their changes, too. Review it again.');
     }
     const overwrite = button('Keep mine', () => {
       setText(newest, withVersion(text.value, versionOf(newest)));
       showMessage('warning', 'Review your changes again: they undo those of others.');
     });
     preview.replaceChildren(diffView(withoutStatus(base), withoutStatus(newest)) ?? '');
-    return showMessage('warning', el('p', {}, 'Somebody else has changed the same lines meanwhile. These are their changes.'),
+    return showMessage('warning',
+      el('p', {}, 'Somebody else has changed the same lines meanwhile. These are their changes.'),
       el('div', { class: 'actions' }, overwrite, button('Discard mine', () => run(load))));
   }
 

@@ -50,7 +50,8 @@ export function showObjectEvents({ main, apiResource: { kind }, object: { metada
     const events = [...list.items.values()].sort((a, b) => age(a) - age(b)).slice(0, MAX_OBJECT_EVENTS);
     const rows = events.map((event) => el('li', {},
       el('div', { class: 'grow' }, reasonText(event), el('p', {}, event.message)),
-      el('small', {}, occurrences(event) > 1 && `${occurrences(event)} times, `, relativeTime(lastSeen(event)), ' ago')));
+      el('small', {}, occurrences(event) > 1 && `${occurrences(event)} times, `,
+        relativeTime(lastSeen(event)), ' ago')));
     const empty = list.error ? errorMessage(list.error) : el('p', { class: 'empty' }, NO_EVENTS);
     render(content, rows.length > 0 ? el('ul', { class: 'rows' }, rows) : empty);
   };

@@ -108,7 +108,9 @@ function deploymentProblems(deployment) {
   const { name, namespace } = deployment.metadata;
   const link = href(objectPath({ group: 'apps', version: 'v1', plural: 'deployments' }, namespace, name));
   const subjects = [`Deployment/${namespace}/${name}`];
-  const problem = (text) => [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link, subjects }];
+  const problem = (text) => (
+    [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link, subjects }]
+  );
   const failure = findCondition(deployment, 'ReplicaFailure');
   if (failure?.status === 'True') return problem(`cannot create pods${messageSuffix(failure.message)}`);
   return findCondition(deployment, 'Progressing')?.status === 'False' ? problem('has stopped rolling out') : [];
@@ -158,12 +160,14 @@ export function podState(row) {
 }
 
 /** Returns the time at which an event was last seen. */
-export function lastSeen({ series, lastTimestamp, eventTime, firstTimestamp, metadata }) {
+export function lastSeen(event) {
+  const { series, lastTimestamp, eventTime, firstTimestamp, metadata } = event;
   return series?.lastObservedTime || lastTimestamp || eventTime || firstTimestamp || metadata.creationTimestamp || '';
 }
 
 /** Returns the name of a pod's workload. For a Deployment, this is the ReplicaSet's name without the hash. */
-export function ownerOf({ metadata }) {
+export function ownerOf(pod) {
+  const { metadata } = pod;
   const owner = (metadata.ownerReferences ?? []).find((reference) => reference.controller);
   const hash = metadata.labels?.['pod-template-hash'];
   return hash && owner?.name.endsWith(`-${hash}`) ? owner.name.slice(0, -hash.length - 1) : owner?.name;

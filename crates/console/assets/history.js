@@ -57,7 +57,8 @@ function entryElement({ verb, authors, time, revision, before, after, fields }, 
             revision?.cause && ` · ${revision.cause}`)),
         control),
       from !== undefined && diffView(from, to),
-      fields && el('p', { class: 'chips' }, fields.slice(0, MAX_FIELDS).map((field) => el('code', {}, field)), moreFields)));
+      fields && el('p', { class: 'chips' },
+        fields.slice(0, MAX_FIELDS).map((field) => el('code', {}, field)), moreFields)));
 }
 
 /** @param {ObjectView} view */

@@ -31,7 +31,8 @@ export async function showList(main, { path, query }, signal) {
   if (signal.aborted) return;
   const namespace = apiResource.isNamespaced ? ns : '';
   const title = listTitle(apiResource);
-  const view = tableView(title, keyOf, query.get('q') ?? '', `There are none ${namespace ? `in ${namespace}` : 'yet'}.`);
+  const emptyText = `There are none ${namespace ? `in ${namespace}` : 'yet'}.`;
+  const view = tableView(title, keyOf, query.get('q') ?? '', emptyText);
   followTable(view, apiResource, namespace, { signal });
   view.appendTo(main, heading(tabs ? section.title : title), tabs);
 }
@@ -50,7 +51,8 @@ export function followTable(view, resource, namespace, { query, signal, onchange
     view.update(list);
     onchange?.(list);
   };
-  const list = followList(apiPath(resource, namespace), { query, table: true, signal, onchange: throttle(update, 250) });
+  const list = followList(apiPath(resource, namespace),
+    { query, table: true, signal, onchange: throttle(update, 250) });
 }
 
 /** Keeps a view up to date with the usage of pods. Returns a function that looks up a pod's `[cores, bytes]`. */
@@ -134,7 +136,8 @@ function tableColumns(resource, definitions, hasNamespace, extra) {
   });
   const key = KEY_COLUMNS.map((title) => columns.find((column) => column.title === title)).find(Boolean) ?? columns[0];
   if (key) key.isMinor = false;
-  return [name, ...(hasNamespace ? [namespaceColumn()] : []), ...columns, ...extra, ageColumn(), menuColumn(() => resource)];
+  return [name, ...(hasNamespace ? [namespaceColumn()] : []), ...columns, ...extra, ageColumn(),
+    menuColumn(() => resource)];
 }
 
 function toText(cell) {

@@ -89,8 +89,11 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
         const run = runOf(status, previous.checked);
         if (!run || (container.value && container.value !== containerName)) continue;
         const key = `${pod.metadata.uid}/${containerName}`;
-        const label = [!isPod && pod.metadata.name, names.length > 1 && !container.value && containerName].filter(Boolean);
-        const source = label.length > 0 ? { name: label.join('/'), colour: COLOURS[streams.size % COLOURS.length] } : undefined;
+        const mixesContainers = names.length > 1 && !container.value;
+        const label = [!isPod && pod.metadata.name, mixesContainers && containerName].filter(Boolean);
+        const source = label.length > 0
+          ? { name: label.join('/'), colour: COLOURS[streams.size % COLOURS.length] }
+          : undefined;
         if (!streams.has(key)) streams.set(key, { source, last: '' });
         const stream = streams.get(key);
         if (stream.isActive || stream.run === run) continue;
@@ -116,7 +119,10 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
   if (isPod) {
     observers.push((pod) => setPods([pod]));
   } else {
-    const onchange = ({ items, error }) => (error ? render(message, error.code !== 0 && errorMessage(error)) : setPods([...items.values()]));
+    const onchange = ({ items, error }) => {
+      if (error) render(message, error.code !== 0 && errorMessage(error));
+      else setPods([...items.values()]);
+    };
     followList(apiPath(PODS, namespace), { query: podQuery(knownKind, object), signal, onchange });
   }
   container.addEventListener('change', restart);
@@ -133,8 +139,8 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
 }
 
 /**
- * Reads a container's log from `stream.last` on, and follows it unless it is the log of the previous run. Calls `report`
- * with an error that the user should see.
+ * Reads a container's log from `stream.last` on, and follows it unless it is the log of the previous run. Calls
+ * `report` with an error that the user should see.
  */
 async function readLog(path, query, stream, lines, report, signal) {
   let failures = 0;

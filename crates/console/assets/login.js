@@ -50,7 +50,7 @@ export async function showLogin(main, problem, startSession) {
       el('button', { type: 'submit', class: 'main' }, 'Log in')),
     el('details', {}, el('summary', {}, 'How do I get one?'),
       el('p', {}, 'This command prints the token of a service account:'), el('pre', {}, TOKEN_COMMAND),
-      el('p', {}, 'An administrator creates the account. With "cluster-admin" in place of "view" it may do everything:'),
+      el('p', {}, 'An administrator creates the account. The role "cluster-admin" would allow everything:'),
       el('pre', {}, ACCOUNT_COMMANDS)),
   );
   token.focus();

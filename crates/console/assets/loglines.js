@@ -26,6 +26,15 @@ export function splitAtMatches(text, query) {
   return parts.length > 2 * MAX_MARKS ? [...parts.slice(0, 2 * MAX_MARKS), parts.slice(2 * MAX_MARKS).join('')] : parts;
 }
 
+/**
+ * Returns the name of a line's source. Narrow screens only show its last part.
+ * @param {Line['source']} source
+ */
+function sourceLabel({ name, colour }) {
+  const split = name.lastIndexOf('-', name.includes('/') ? name.indexOf('/') : Infinity) + 1;
+  return el('b', { class: `fg${colour}` }, el('span', { class: 'minor' }, name.slice(0, split)), name.slice(split));
+}
+
 export class LogLines {
   /** @type {Line[]} */
   #lines = [];
@@ -63,7 +72,9 @@ export class LogLines {
   append(lines) {
     const isInOrder = !(this.#lines.at(-1)?.time > lines[0].time);
     for (const line of lines) {
-      this.#lines.push(line.text.length > MAX_LINE_LENGTH ? { ...line, text: `${line.text.slice(0, MAX_LINE_LENGTH)}…` } : line);
+      this.#lines.push(line.text.length > MAX_LINE_LENGTH
+        ? { ...line, text: `${line.text.slice(0, MAX_LINE_LENGTH)}…` }
+        : line);
     }
     if (!isInOrder) this.#lines.sort((a, b) => Number(a.time > b.time) - Number(a.time < b.time));
     this.#lines.splice(0, this.#lines.length - MAX_LINES);
@@ -84,12 +95,14 @@ export class LogLines {
 
   /** Returns the matching lines as text, with their times and sources. */
   toText() {
-    return this.#matching().map(({ time, source, text }) => `${[time, source?.name, text].filter(Boolean).join(' ')}\n`).join('');
+    return this.#matching().map(({ time, source, text }) => `${[time, source?.name, text].filter(Boolean).join(' ')}\n`)
+      .join('');
   }
 
   #matching() {
     const contains = (/** @type {string} */ text) => text?.toLowerCase().includes(this.#query);
-    return this.#query ? this.#lines.filter(({ text, source }) => contains(text) || contains(source?.name)) : this.#lines;
+    if (!this.#query) return this.#lines;
+    return this.#lines.filter(({ text, source }) => contains(text) || contains(source?.name));
   }
 
   #follow() {
@@ -131,7 +144,7 @@ export class LogLines {
   /** @param {Line} line */
   #row({ time, text, source }) {
     return el('p', {}, el('time', {}, time.replace('T', ' ').replace(/(\.\d{3})\d*/, '$1')),
-      source && el('b', { class: `fg${source.colour}` }, source.name),
+      source && sourceLabel(source),
       splitAtMatches(text, this.#query).map((part, index) => (index % 2 ? el('mark', {}, part) : part)));
   }
 }

@@ -9,7 +9,7 @@ import { relatedTo } from './relations.js';
 import { METADATA_LIST, WORKLOADS, listableResources } from './resources.js';
 import { href, referencePath } from './router.js';
 import { card, statusText } from './ui.js';
-import { forEachLimited, poll } from './watch.js';
+import { TABLE_MEDIA_TYPE, forEachLimited, poll } from './watch.js';
 
 /** @import { ObjectView } from './object.js' */
 /** @import { Vertex } from './relations.js' */
@@ -27,7 +27,9 @@ const COLUMNS = {
   Uses: ['ConfigMap', 'Secret', 'ServiceAccount', 'PersistentVolumeClaim', 'PersistentVolume'],
 };
 const KINDS = Object.values(COLUMNS).flat();
-const SHORT_KINDS = { PersistentVolumeClaim: 'Volume claim', PersistentVolume: 'Volume', HorizontalPodAutoscaler: 'Autoscaler' };
+const SHORT_KINDS = {
+  PersistentVolumeClaim: 'Volume claim', PersistentVolume: 'Volume', HorizontalPodAutoscaler: 'Autoscaler',
+};
 /** Only the names of these kinds are needed. */
 const NAME_ONLY = ['ConfigMap', 'Secret', 'ServiceAccount'];
 
@@ -47,7 +49,9 @@ function stateOf({ kind, object }) {
   if (Object.hasOwn(WORKLOADS, kind) || kind === 'ReplicaSet') return workloadState(kind, object);
   if (kind === 'Service') return { text: (spec.ports ?? []).map(({ port }) => `:${port}`).join(' ') };
   if (kind === 'PersistentVolumeClaim') {
-    return status?.phase === 'Bound' ? { text: status.capacity?.storage, tone: 'good' } : { text: status?.phase, tone: 'warning' };
+    return status?.phase === 'Bound'
+      ? { text: status.capacity?.storage, tone: 'good' }
+      : { text: status?.phase, tone: 'warning' };
   }
   return { text: kind === 'Ingress' ? spec.rules?.[0]?.host : COLUMNS.Routes.includes(kind) && spec?.hostnames?.[0] };
 }
@@ -102,8 +106,9 @@ export class RelationMap {
    */
   async #read(resource, namespace, signal) {
     const isPod = resourceKey(resource) === 'pods.';
-    const accept = isPod ? 'application/json;as=Table;v=v1;g=meta.k8s.io' : NAME_ONLY.includes(resource.kind) && METADATA_LIST;
-    const path = withQuery(apiPath(resource, namespace), { limit: MAX_OBJECTS_PER_KIND, includeObject: isPod && 'Object' });
+    const accept = isPod ? TABLE_MEDIA_TYPE : NAME_ONLY.includes(resource.kind) && METADATA_LIST;
+    const path = withQuery(apiPath(resource, namespace),
+      { limit: MAX_OBJECTS_PER_KIND, includeObject: isPod && 'Object' });
     // What the user may not list is still shown if something refers to it.
     const list = await getJson(path, { accept: accept || undefined, signal }).catch(() => null);
     if (!list) return;
@@ -120,11 +125,12 @@ export class RelationMap {
     render(this.#columns, Object.entries(COLUMNS).map(([title, kinds]) => {
       const isFaulty = (/** @type {Vertex} */ vertex) => Number(stateOf(vertex)?.tone === 'bad');
       const all = this.#vertices.filter((vertex) => columnOf(vertex) === title);
-      const kept = all.toSorted((a, b) => isFaulty(b) - isFaulty(a)).slice(0, MAX_BOXES_PER_COLUMN);
+      const kept = [...all].sort((a, b) => isFaulty(b) - isFaulty(a)).slice(0, MAX_BOXES_PER_COLUMN);
       kept.sort((a, b) => kinds.indexOf(a.kind) - kinds.indexOf(b.kind) || (a.name < b.name ? -1 : 1));
       return all.length > 0 && el('div', {}, el('h3', {}, title),
         el('ul', {}, kept.map((vertex) => el('li', {}, this.#box(vertex))),
-          all.length > kept.length && el('li', {}, el('small', {}, `and ${formatCount(all.length - kept.length, 'other')}`))));
+          all.length > kept.length
+            && el('li', {}, el('small', {}, `and ${formatCount(all.length - kept.length, 'other')}`))));
     }));
     this.#drawLines();
   }
@@ -132,7 +138,8 @@ export class RelationMap {
   /** @param {Vertex} vertex */
   #box(vertex) {
     const [focus] = this.#vertices;
-    const isMissing = !vertex.object && vertex.namespace === focus.namespace && this.#lists.get(vertex.kind)?.isComplete;
+    const isMissing = !vertex.object && vertex.namespace === focus.namespace
+      && this.#lists.get(vertex.kind)?.isComplete;
     const state = isMissing && vertex.kind !== 'ReplicaSet'
       ? { text: 'missing', tone: vertex.isRequired ? 'bad' : '' }
       : stateOf(vertex);
@@ -143,19 +150,25 @@ export class RelationMap {
       'aria-current': vertex === focus && 'true',
       'data-key': vertex.key,
     };
-    return el('a', attributes, el('small', {}, SHORT_KINDS[vertex.kind] ?? vertex.kind), ' ', el('strong', {}, el('bdi', {}, vertex.name)), ' ',
+    return el('a', attributes, el('small', {}, SHORT_KINDS[vertex.kind] ?? vertex.kind), ' ',
+      el('strong', {}, el('bdi', {}, vertex.name)), ' ',
       state?.text && (state.tone ? statusText(state.text, state.tone) : el('span', {}, state.text)));
   }
 
   #drawLines() {
     const origin = this.#lines.getBoundingClientRect();
-    const boxes = new Map([...this.#columns.querySelectorAll('.box')].map((box) => [box.dataset.key, box.getBoundingClientRect()]));
-    const point = (/** @type {number} */ x, /** @type {DOMRect} */ box) => `${x - origin.x} ${box.y + box.height / 2 - origin.y}`;
+    const elements = [...this.#columns.querySelectorAll('.box')];
+    const boxes = new Map(elements.map((box) => [box.dataset.key, box.getBoundingClientRect()]));
+    const point = (/** @type {number} */ x, /** @type {DOMRect} */ box) => (
+      `${x - origin.x} ${box.y + box.height / 2 - origin.y}`
+    );
     const curves = this.#vertices.flatMap((source) => [...source.targets].map((target) => {
       const [from, to] = [boxes.get(source.key), boxes.get(target.key)];
       if (!from || !to) return '';
       // Boxes in the same column are joined by a bracket on their left.
-      if (from.x === to.x) return `M${point(from.x, from)}C${point(from.x - 16, from)} ${point(to.x - 16, to)} ${point(to.x, to)}`;
+      if (from.x === to.x) {
+        return `M${point(from.x, from)}C${point(from.x - 16, from)} ${point(to.x - 16, to)} ${point(to.x, to)}`;
+      }
       const middle = (from.right + to.x) / 2;
       return `M${point(from.right, from)}C${point(middle, from)} ${point(middle, to)} ${point(to.x, to)}`;
     }));

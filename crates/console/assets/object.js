@@ -79,7 +79,8 @@ export async function showObject(main, { path }, signal) {
     namespace && el('a', { href: listLink(namespace) }, namespace));
   main.classList.toggle('fills', Boolean(fills));
   main.append(
-    el('div', { class: 'object-head' }, el('div', { class: 'grow' }, crumbs, el('div', {}, heading(name), state)), actions),
+    el('div', { class: 'object-head' }, el('div', { class: 'grow' }, crumbs, el('div', {}, heading(name), state)),
+      actions),
     tabLinks(apiResource, namespace, name, visibleTabs, currentTab), banner, content,
   );
 

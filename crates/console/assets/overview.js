@@ -74,7 +74,9 @@ export function showOverview(main, { query }, signal) {
     readinessProblems = await readServerProblems(visibleSignal);
     update();
   }, SAMPLE_INTERVAL, signal);
-  for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'Job']) follow(kind, apiPath(WORKLOADS[kind], namespace));
+  for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'Job']) {
+    follow(kind, apiPath(WORKLOADS[kind], namespace));
+  }
   follow('events', apiPath(EVENTS, namespace), { query: { fieldSelector: 'type=Warning' } });
   const metrics = namespace ? apiPath(POD_METRICS, namespace) : apiPath(NODE_METRICS);
   followSeries(metrics, { hasHistory: !namespace, signal }, (series, byNode) => {
@@ -106,7 +108,8 @@ function verdictBanner(problems, total, note) {
 
 /** Returns sentences that say what the overview leaves out, and why. */
 function uncheckedNotes(report, nodes) {
-  const unchecked = report?.unchecked ?? (nodes.error?.code === 403 ? [{ resource: 'nodes', reason: 'forbidden' }] : []);
+  const unchecked = report?.unchecked
+    ?? (nodes.error?.code === 403 ? [{ resource: 'nodes', reason: 'forbidden' }] : []);
   return Object.entries(UNCHECKED_REASONS).map(([reason, text]) => {
     const names = unchecked.filter((entry) => entry.reason === reason).map(({ resource }) => resource);
     return names.length > 0 && el('p', {}, `Not checked, because ${text}: ${names.join(', ')}.`);

@@ -40,7 +40,8 @@ function sentence(text) {
  * @returns {Problem[]}
  */
 export function mergeProblems(reported, found, isGone) {
-  const current = reported.filter(({ object }) => object?.kind !== 'Pod' || !isGone(`${object.namespace}/${object.name}`));
+  const current = reported.filter(({ object }) => object?.kind !== 'Pod'
+    || !isGone(`${object.namespace}/${object.name}`));
   const fromServer = current.map(({ subject, cause, remedy, object }) => {
     const subjects = object ? [`${object.kind}/${object.namespace}/${object.name}`] : [];
     const same = found.find((problem) => problem.subjects?.includes(subjects[0]));

@@ -125,7 +125,9 @@ export function relatedTo(focus, others) {
   const vertexOf = ({ apiVersion = 'v1', kind, name, namespace: given }, defaultNamespace = '') => {
     const namespace = CLUSTER_SCOPED.includes(kind) ? '' : given ?? defaultNamespace;
     const key = `${kind}/${namespace}/${name}`;
-    if (!vertices.has(key)) vertices.set(key, { key, apiVersion, kind, namespace, name, sources: new Set(), targets: new Set() });
+    if (!vertices.has(key)) {
+      vertices.set(key, { key, apiVersion, kind, namespace, name, sources: new Set(), targets: new Set() });
+    }
     return vertices.get(key);
   };
   const connect = (/** @type {Vertex} */ source, /** @type {Vertex} */ target) => {
@@ -139,15 +141,21 @@ export function relatedTo(focus, others) {
       connect(vertex, target);
     }
   };
-  const isRetired = (/** @type {KubeObject} */ { kind, spec, status }) => kind === 'ReplicaSet' && !spec?.replicas && !status?.replicas;
-  const add = (/** @type {KubeObject} */ object) => Object.assign(vertexOf({ apiVersion: object.apiVersion, kind: object.kind, ...object.metadata }), { object });
+  const isRetired = (/** @type {KubeObject} */ { kind, spec, status }) => (
+    kind === 'ReplicaSet' && !spec?.replicas && !status?.replicas
+  );
+  const add = (/** @type {KubeObject} */ object) => (
+    Object.assign(vertexOf({ apiVersion: object.apiVersion, kind: object.kind, ...object.metadata }), { object })
+  );
   const known = new Set([...others.filter((object) => !isRetired(object)), focus].map(add));
   for (const vertex of known) {
     use(vertex, targetsOf(vertex.object));
     sourcesOf(vertex.object).forEach((reference) => connect(vertexOf(reference, vertex.namespace), vertex));
   }
   const ofKind = (/** @type {string} */ wanted) => [...known].filter(({ kind }) => kind === wanted);
-  const workloads = [...known].filter(({ object }) => podTemplate(object)?.spec && !object.metadata.ownerReferences?.length);
+  const templated = [...known].filter(({ apiVersion, object }) => /^(apps|batch)\//.test(apiVersion)
+    && podTemplate(object));
+  const workloads = templated.filter(({ sources }) => !templated.some((owner) => sources.has(owner)));
   for (const workload of workloads) {
     const hasPods = [...reachable(workload, 'targets')].some(({ kind }) => kind === 'Pod');
     if (!hasPods) use(workload, podReferences(podTemplate(workload.object).spec));
@@ -155,7 +163,8 @@ export function relatedTo(focus, others) {
   const pods = ofKind('Pod');
   for (const service of ofKind('Service')) {
     const { selector } = service.object.spec;
-    workloads.filter(({ object }) => selects(selector, podTemplate(object))).forEach((target) => connect(service, target));
+    workloads.filter(({ object }) => selects(selector, podTemplate(object)))
+      .forEach((target) => connect(service, target));
     const covered = reachable(service, 'targets');
     pods.filter((pod) => !covered.has(pod) && selects(selector, pod.object)).forEach((pod) => connect(service, pod));
   }

@@ -12,7 +12,9 @@ import { confirmDialog, toast } from './ui.js';
 /** @import { Entry } from './timeline.js' */
 
 const CONTROLLER_REVISIONS = { group: 'apps', version: 'v1', plural: 'controllerrevisions' };
-const REVISION_RESOURCES = { Deployment: REPLICA_SETS, StatefulSet: CONTROLLER_REVISIONS, DaemonSet: CONTROLLER_REVISIONS };
+const REVISION_RESOURCES = {
+  Deployment: REPLICA_SETS, StatefulSet: CONTROLLER_REVISIONS, DaemonSet: CONTROLLER_REVISIONS,
+};
 /** The number of attempts at a write, because controllers may update the status at the same moment. */
 const MAX_ATTEMPTS = 5;
 
@@ -61,8 +63,8 @@ export async function putBack(resource, { metadata: { name, namespace } }, entry
   };
   review(await getJson(path));
   const version = entry.revision ? `revision ${entry.revision.number}` : 'this version';
-  const isDone = await confirmDialog({ title: `Put ${version} of ${name} back?`, action: 'Put back', isWide: true, run },
-    el('p', {}, 'This makes the following changes:'), preview);
+  const options = { title: `Put ${version} of ${name} back?`, action: 'Put back', isWide: true, run };
+  const isDone = await confirmDialog(options, el('p', {}, 'This makes the following changes:'), preview);
   if (isDone) toast(`The earlier version of ${name} is back.`);
   return isDone;
 }
@@ -74,7 +76,9 @@ export async function putBack(resource, { metadata: { name, namespace } }, entry
  */
 export async function rollBack(resource, { metadata: { name, namespace } }) {
   const current = await getJson(apiPath(resource, namespace, name));
-  const revision = (await readRevisions(resource, current)).findLast(({ template }) => !isSame(template, current.spec.template));
+  const revisions = await readRevisions(resource, current);
+  const revision = revisions.reverse().find(({ template }) => !isSame(template, current.spec.template));
   if (!revision) throw new Error(`${name} has no earlier revision.`);
-  await putBack(resource, current, { after: { spec: { template: revision.template } }, isTemplateOnly: true, revision });
+  await putBack(resource, current,
+    { after: { spec: { template: revision.template } }, isTemplateOnly: true, revision });
 }

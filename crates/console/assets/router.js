@@ -47,7 +47,8 @@ export function referencePath({ apiVersion, kind, namespace, name }) {
 }
 
 /** Returns the resource, namespace and name in the segments of an object or a list. */
-export function parseObjectPath([, group, version, plural, namespace = '', name = '', tab = '']) {
+export function parseObjectPath(path) {
+  const [, group, version, plural, namespace = '', name = '', tab = ''] = path;
   const resource = { group: group === 'core' ? '' : group, version, plural };
   return { resource, namespace: namespace === '-' ? '' : namespace, name, tab };
 }

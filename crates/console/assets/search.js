@@ -93,7 +93,8 @@ function openPicker(label, find) {
   const onclick = (/** @type {MouseEvent} */ event) => event.target === dialog && dialog.close();
   const dialog = openDialog({ class: 'picker', 'aria-label': label, onclick, onclose: () => closed.abort() },
     el('label', {}, icon('search'), input), list,
-    el('footer', {}, status, el('span', { class: 'minor' }, ['↑', '↓', 'Enter', 'Esc'].map((key) => el('kbd', {}, key)))));
+    el('footer', {}, status,
+      el('span', { class: 'minor' }, ['↑', '↓', 'Enter', 'Esc'].map((key) => el('kbd', {}, key)))));
   update();
   return { update: throttle(update, 100), status, signal: closed.signal };
 }
@@ -144,7 +145,8 @@ export async function openSearch() {
     const { icon: name } = sectionOf(resource);
     const isComplete = await readNames(resource, resource.isNamespaced && scope.isConfined ? ns : '', (metadata) => {
       const note = metadata.namespace ? `${resource.kind} in ${metadata.namespace}` : resource.kind;
-      entries.push({ title: metadata.name, note, icon: name, link: href(objectPath(resource, metadata.namespace, metadata.name)) });
+      entries.push({ title: metadata.name, note, icon: name,
+        link: href(objectPath(resource, metadata.namespace, metadata.name)) });
     }, signal).catch((error) => error.code === 403);
     if (!isComplete) incomplete.push(resource.plural);
     update();
@@ -169,6 +171,7 @@ export async function chooseNamespace() {
     return found.length === 0 && NAMESPACE_NAME.test(text) ? [entry(text, 'use this name')] : found;
   });
   const add = ({ name }) => (scope.isConfined && name === scope.namespace) || entries.push(entry(name));
-  status.textContent = await readNames(NAMESPACES, '', add, signal).then(() => '', () => 'Type the name of a namespace.');
+  status.textContent = await readNames(NAMESPACES, '', add, signal)
+    .then(() => '', () => 'Type the name of a namespace.');
   update();
 }

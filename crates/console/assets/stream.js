@@ -90,7 +90,7 @@ async function socketBody(path, signal) {
 export async function* readLines(path, { accept, signal, useSocket = sockets.isEnabled }) {
   let body = useSocket ? await socketBody(path, signal) : null;
   if (!body) {
-    // Browsers hide why a WebSocket was refused. This request throws the reason, unless the upgrade itself was at fault.
+    // Browsers hide why a WebSocket was refused. This request throws the reason, unless only the upgrade failed.
     body = (await send(path, { accept, signal })).body;
     if (useSocket) sockets.isEnabled = await supportsSockets(path, signal);
   }

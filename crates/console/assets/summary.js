@@ -80,7 +80,8 @@ function diagnosisView(parent, namesPod, signal) {
       el('strong', {}, namesPod && ['Pod ', objectLink(PODS, pod), ': '], diagnosis.cause),
       (excerpt || diagnosis.detail) && el('pre', {}, excerpt || diagnosis.detail),
       el('p', {}, diagnosis.remedy),
-      el('p', { class: 'links' }, diagnosis.log && objectLink(PODS, pod, 'Open the whole log', 'log'), historyLink(pod))));
+      el('p', { class: 'links' },
+        diagnosis.log && objectLink(PODS, pod, 'Open the whole log', 'log'), historyLink(pod))));
   };
 }
 

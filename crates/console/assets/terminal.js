@@ -122,7 +122,7 @@ class TerminalView {
   });
   #output = el('div', { class: 'terminal', role: 'log', 'aria-label': 'Terminal' },
     this.#scrollback, this.#screenLines, this.#sizeProbe, this.#input);
-  #statusLine = el('p', { role: 'status' }, 'Connecting…');
+  #statusLine = el('div', { class: 'footnote', role: 'status' }, 'Connecting…');
   #send = () => {};
   #animationFrame = 0;
 

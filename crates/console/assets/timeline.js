@@ -71,7 +71,8 @@ export function isSame(a, b) {
 export function withContent(current, { after, isTemplateOnly }) {
   if (isTemplateOnly) return { ...current, spec: { ...current.spec, template: after.spec.template } };
   const { apiVersion, kind, metadata, status } = current;
-  const annotations = { ...after.metadata.annotations, ...filterKeys(metadata.annotations, (key) => BOOKKEEPING.includes(key)) };
+  const annotations = { ...after.metadata.annotations,
+    ...filterKeys(metadata.annotations, (key) => BOOKKEEPING.includes(key)) };
   return { ...after, apiVersion, kind, metadata: { ...metadata, labels: after.metadata.labels, annotations }, status };
 }
 
@@ -96,7 +97,8 @@ export function diffTexts(kind, before, after) {
  * @returns {Revision[]}
  */
 export function revisionsOf(workload, items) {
-  const owned = items.filter(({ metadata }) => metadata.ownerReferences?.some(({ uid }) => uid === workload.metadata.uid));
+  const { uid } = workload.metadata;
+  const owned = items.filter(({ metadata }) => metadata.ownerReferences?.some((owner) => owner.uid === uid));
   const revisions = owned.map(({ metadata, spec, data, revision }) => {
     const template = filterKeys((spec ?? data?.spec)?.template, (key) => key !== '$patch');
     const labels = filterKeys(template?.metadata?.labels, (key) => key !== 'pod-template-hash');
@@ -107,7 +109,9 @@ export function revisionsOf(workload, items) {
       cause: metadata.annotations?.['kubernetes.io/change-cause'],
     };
   }).filter(({ number, template }) => number > 0 && template).sort((a, b) => a.number - b.number);
-  const isReused = (/** @type {Revision} */ { time, number }) => revisions.some((old) => old.number < number && old.time > time);
+  const isReused = (/** @type {Revision} */ { time, number }) => (
+    revisions.some((old) => old.number < number && old.time > time)
+  );
   return revisions.map((revision) => (isReused(revision) ? { ...revision, time: undefined } : revision));
 }
 
@@ -144,7 +148,8 @@ function ownsChange(fields, before, after) {
  * @returns {string[]}
  */
 function fieldPaths(fields, depth = 3) {
-  return Object.keys(fields).filter((key) => key.startsWith('f:') && !BOOKKEEPING.includes(key.slice(2))).flatMap((key) => {
+  const keys = Object.keys(fields).filter((key) => key.startsWith('f:') && !BOOKKEEPING.includes(key.slice(2)));
+  return keys.flatMap((key) => {
     const children = Object.keys(fields[key]).filter((child) => child.startsWith('f:'));
     if (depth === 1 || children.length === 0) return [key.slice(2)];
     return fieldPaths(fields[key], depth - 1).map((path) => `${key.slice(2)}.${path}`);
@@ -182,10 +187,12 @@ function managers(writes) {
 function changeEntry(previous, object) {
   const [before, after] = [contentOf(previous), contentOf(object)];
   const old = writesOf(previous);
-  const renewed = writesOf(object).filter(({ manager, time }) => !old.some((write) => write.manager === manager && write.time === time));
+  const renewed = writesOf(object)
+    .filter(({ manager, time }) => !old.some((write) => write.manager === manager && write.time === time));
   const owners = writesOf(object).filter(({ fieldsV1 }) => ownsChange(fieldsV1, before, after));
   // A manager that has only removed fields owns none of the change, and may leave no trace at all.
-  const writes = [owners.filter((write) => renewed.includes(write)), owners, renewed].find(({ length }) => length > 0) ?? [];
+  const writes = [owners.filter((write) => renewed.includes(write)), owners, renewed].find(({ length }) => length > 0)
+    ?? [];
   const time = writes.map((write) => write.time).filter(Boolean).sort().at(-1);
   return { verb: 'Changed', authors: managers(writes), time, before, after };
 }
@@ -222,11 +229,13 @@ function olderEntries(oldest, revisions) {
   const entries = revisionEntries(revisions, oldest);
   const created = oldest.metadata.creationTimestamp;
   if (entries[0]?.verb !== 'Created') {
-    entries.unshift({ verb: 'Created', authors: managers(writesOf(oldest).filter(({ time }) => areNear(time, created))), time: created });
+    const authors = managers(writesOf(oldest).filter(({ time }) => areNear(time, created)));
+    entries.unshift({ verb: 'Created', authors, time: created });
   }
   for (const { manager, time, fieldsV1 } of writesOf(oldest)) {
     const fields = fieldPaths(fieldsV1);
-    const isShown = entries.some((entry) => entry.authors.includes(manager) && (!entry.time || areNear(entry.time, time)));
+    const isShown = entries.some((entry) => entry.authors.includes(manager)
+      && (!entry.time || areNear(entry.time, time)));
     if (isShown || fields.length === 0) continue;
     const position = entries.findIndex((entry) => entry.time > time);
     entries.splice(position < 0 ? entries.length : position, 0, { verb: 'Changed', authors: [manager], time, fields });
@@ -248,16 +257,16 @@ export function buildTimeline(states, revisions) {
   const unclaimed = new Set(revisions);
   states.forEach(({ type, object }, index) => {
     const previous = states[index + 1]?.object;
-    const time = object.metadata.creationTimestamp;
+    const [time, after] = [object.metadata.creationTimestamp, contentOf(object)];
     /** @type {Entry} */
     let entry;
     if (type === 'DELETED') entry = { verb: 'Deleted', authors: [] };
-    else if (type === 'ADDED') entry = { verb: 'Created', authors: managers(writesOf(object)), time, after: contentOf(object) };
-    else if (previous && !isSame(contentOf(previous), contentOf(object))) entry = changeEntry(previous, object);
+    else if (type === 'ADDED') entry = { verb: 'Created', authors: managers(writesOf(object)), time, after };
+    else if (previous && !isSame(contentOf(previous), after)) entry = changeEntry(previous, object);
     else return;
     const template = entry.after?.spec?.template;
     if (!isSame(template, entry.before?.spec?.template)) {
-      entry.revision = [...unclaimed].findLast((revision) => isSame(revision.template, template));
+      entry.revision = [...unclaimed].reverse().find((revision) => isSame(revision.template, template));
       unclaimed.delete(entry.revision);
     }
     recent.push(entry);

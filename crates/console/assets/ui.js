@@ -57,7 +57,8 @@ export function toast(text, tone = 'good') {
 }
 
 /** Returns a link to an object of a resource, or to one of its tabs. */
-export function objectLink(resource, { metadata: { name, namespace } }, text = name, tab = '') {
+export function objectLink(resource, object, text = object.metadata.name, tab = '') {
+  const { name, namespace } = object.metadata;
   return el('a', { href: href(objectPath(resource, namespace, name, tab)) }, text);
 }
 
@@ -144,11 +145,13 @@ export function openDialog(attributes, ...content) {
 }
 
 /**
- * Shows a confirmation dialog. Its button `action` is enabled while `isValid()` is true, and calls `run(signal)`. If that
- * fails, the dialog stays open with the error and with what the user has typed. Closing the dialog aborts the signal.
+ * Shows a confirmation dialog. Its button `action` is enabled while `isValid()` is true, and calls `run(signal)`. If
+ * that fails, the dialog stays open with the error and with what the user has typed. Closing the dialog aborts the
+ * signal.
  * Resolves to true if `run` has succeeded.
  */
-export function confirmDialog({ title: text, action, run, isValid = () => true, isDangerous, isWide }, ...content) {
+export function confirmDialog(options, ...content) {
+  const { title: text, action, run, isValid = () => true, isDangerous, isWide } = options;
   return new Promise((resolve) => {
     const submit = el('button', { type: 'submit', class: isDangerous ? 'main dangerous' : 'main' }, action);
     const message = el('div');

@@ -22,7 +22,8 @@ export class Series {
   interval = SAMPLE_INTERVAL;
 
   add(cores, bytes, time = Date.now()) {
-    this.samples = [...this.samples.filter(([old]) => old > time - RETENTION_PERIOD && old < time), [time, cores, bytes]];
+    this.samples = [...this.samples.filter(([old]) => old > time - RETENTION_PERIOD && old < time),
+      [time, cores, bytes]];
   }
 
   /** Takes over a server's `UsageHistory`, and keeps the samples that are newer. Ignores any other response. */
@@ -44,7 +45,9 @@ export function clearSamples() {
 /** Returns the sum of the usage in node or pod metrics, as `[cores, bytes]`. */
 export function totalUsage(items) {
   const parts = items.flatMap((item) => item.containers ?? [item]);
-  return ['cpu', 'memory'].map((name) => parts.reduce((sum, { usage }) => sum + (parseQuantity(usage?.[name]) || 0), 0));
+  return ['cpu', 'memory'].map((name) => (
+    parts.reduce((sum, { usage }) => sum + (parseQuantity(usage?.[name]) || 0), 0)
+  ));
 }
 
 function byKey(items) {

@@ -9,7 +9,7 @@ const PAGE_SIZE = 500;
 /** Interval in milliseconds at which a list that cannot be watched is read again. */
 const POLL_INTERVAL = 10_000;
 const MAX_RETRY_DELAY = 10_000;
-const TABLE_MEDIA_TYPE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
+export const TABLE_MEDIA_TYPE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
 
 /** The number of watches that occupy an HTTP connection, and their limit. */
 export const watches = { open: 0, limit: 100 };
@@ -58,8 +58,8 @@ export function sleep(milliseconds, signal) {
 }
 
 /** Identifies an object within a list. */
-export function keyOf({ metadata }) {
-  return `${metadata.namespace ?? ''}/${metadata.name}`;
+export function keyOf(object) {
+  return `${object.metadata.namespace ?? ''}/${object.metadata.name}`;
 }
 
 /** Returns true for a Table. Also checks the API version, because a custom resource may have the same kind. */

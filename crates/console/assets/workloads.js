@@ -23,7 +23,9 @@ export async function showWorkloads(main, { query }, signal) {
   const podUsage = followPodUsage(view, namespace, signal);
   let podsByOwner = new Map();
   const podsOf = (item) => podsByOwner.get(identify(item)) ?? [];
-  const restarts = (item) => podsOf(item).reduce((sum, { cells }) => sum + (Number.parseInt(cells[RESTARTS_CELL], 10) || 0), 0);
+  const restarts = (item) => (
+    podsOf(item).reduce((sum, { cells }) => sum + (Number.parseInt(cells[RESTARTS_CELL], 10) || 0), 0)
+  );
   const usage = (item) => podsOf(item).map(podUsage).filter(Boolean)
     .reduce((sum, [cores, bytes]) => [(sum?.[0] ?? 0) + cores, (sum?.[1] ?? 0) + bytes], undefined);
   view.table.setColumns([

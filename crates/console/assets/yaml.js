@@ -60,7 +60,9 @@ function scalar(value) {
  * @returns {string[]}
  */
 function yamlLines(value) {
-  const isBlock = (/** @type {any} */ item) => typeof item === 'object' && item !== null && Object.keys(item).length > 0;
+  const isBlock = (/** @type {any} */ item) => (
+    typeof item === 'object' && item !== null && Object.keys(item).length > 0
+  );
   const indented = (/** @type {string[]} */ lines) => lines.map((line) => `  ${line}`);
   if (typeof value === 'string' && value.includes('\n')) {
     return [value.endsWith('\n') ? '|' : '|-', ...value.replace(/\n$/, '').split('\n')];
@@ -118,7 +120,9 @@ export function readHeader(text) {
   const lines = text.split('\n').filter((line) => /^\s*[^\s#]/.test(line));
   const margin = ' '.repeat(Math.max(0, lines[0]?.search(/\S/)));
   /** @type {(source: string, before: string, key: string) => string | undefined} */
-  const field = (source, before, key) => new RegExp(`${before}["']?${key}["']?: +["']?([^\\s"',}]+)`, 'm').exec(source)?.[1];
+  const field = (source, before, key) => (
+    new RegExp(`${before}["']?${key}["']?: +["']?([^\\s"',}]+)`, 'm').exec(source)?.[1]
+  );
   const start = lines.findIndex((line) => line.startsWith(`${margin}metadata:`));
   const end = lines.findIndex((line, index) => index > start && line.search(/\S/) <= margin.length);
   const section = start < 0 ? [] : lines.slice(start, end < 0 ? undefined : end);

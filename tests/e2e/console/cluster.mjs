@@ -37,7 +37,8 @@ export function deleteAtExit(object) {
  */
 function ensure(manifests) {
   for (const manifest of manifests.split('\n---\n')) {
-    if (!kubectl('get -f - --ignore-not-found -o name', manifest)) deleteAtExit(kubectl('create -f - -o name', manifest));
+    const exists = kubectl('get -f - --ignore-not-found -o name', manifest);
+    if (!exists) deleteAtExit(kubectl('create -f - -o name', manifest));
   }
 }
 
@@ -77,7 +78,8 @@ export function serverUrl() {
 
 /** Starts `kybern console`. `nextLink` presses Enter and resolves to the new link. */
 export async function startConsoleCommand() {
-  const child = spawn(process.env.KYBERN ?? 'kybern', ['console', '--no-browser'], { stdio: ['pipe', 'pipe', 'inherit'] });
+  const program = process.env.KYBERN ?? 'kybern';
+  const child = spawn(program, ['console', '--no-browser'], { stdio: ['pipe', 'pipe', 'inherit'] });
   cleanups.push(() => child.kill());
   const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]();
   const readLink = async () => {

@@ -13,7 +13,8 @@ const POD_COUNT = 10_000;
 deployShop();
 const token = createAccount('admin', 'cluster-admin', 'clusterrolebinding');
 const url = serverUrl();
-const { context, page, step, show, see, button, link, tab, heading, menuItem, dialogButton, logIn } = await openBrowser(url);
+const browser = await openBrowser(url);
+const { context, page, step, show, see, button, link, tab, heading, menuItem, dialogButton, logIn } = browser;
 const deployment = (name, part = '') => show(`r/apps/v1/deployments/${namespace}/${name}/${part}`);
 
 await step('logs in', async () => {
@@ -219,7 +220,7 @@ await step('scrolls through 10,000 pods', async () => {
     table.scrollTop = table.scrollHeight;
     return times.slice(1).map((time, index) => time - times[index]).sort((a, b) => a - b);
   });
-  console.log(`10,000 pods: half of the frames took ${frames[100].toFixed(0)} ms, the slowest ${frames[199].toFixed(0)} ms`);
+  console.log(`10,000 pods: median frame ${frames[100].toFixed(0)} ms, slowest ${frames[199].toFixed(0)} ms`);
   await link('pod-09999').waitFor();
   assert.ok(await page.getByRole('row').count() < 100);
 });

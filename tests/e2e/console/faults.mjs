@@ -8,7 +8,8 @@ import { createAccount, deployShop, kubectl, namespace, serverUrl, startConsoleC
 deployShop();
 kubectl('create configmap settings --from-literal=colour=red --from-literal=name=x --from-literal=size=small');
 const command = await startConsoleCommand();
-const { context, page, step, show, see, button, tab, heading, dialogButton, screenshot } = await openBrowser(command.url);
+const browser = await openBrowser(command.url);
+const { context, page, step, show, see, button, tab, heading, dialogButton, screenshot } = browser;
 const text = page.getByLabel('YAML of settings');
 const edit = async (from, to) => text.fill((await text.inputValue()).replace(from, to));
 const change = (data) => kubectl(`patch configmap/settings -p ${JSON.stringify({ data })}`);

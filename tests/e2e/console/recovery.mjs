@@ -1,9 +1,11 @@
-// A new user opens the console with `kybern console`, finds out why a pod crashes, sees who changed its Deployment, puts
-// the earlier version back and watches it recover. A user with `view` in one namespace follows the same trail.
+// A new user opens the console with `kybern console`, finds out why a pod crashes, sees who changed its Deployment,
+// puts the earlier version back and watches it recover. A user with `view` in one namespace follows the same trail.
 
 import assert from 'node:assert/strict';
 import { finish, openBrowser } from './browser.mjs';
-import { breakCheckout, createAccount, deployShop, kubectl, namespace, serverUrl, startConsoleCommand } from './cluster.mjs';
+import {
+  breakCheckout, createAccount, deployShop, kubectl, namespace, serverUrl, startConsoleCommand,
+} from './cluster.mjs';
 
 const REASON = 'fatal: cannot reach the database at db-old:5432';
 

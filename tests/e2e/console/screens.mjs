@@ -27,8 +27,8 @@ async function capture(name, { page: current, screenshot } = browser, sizes = { 
       await current.emulateMedia({ colorScheme });
       await screenshot(`${name}-${size}-${colorScheme}`);
     }
-    const overflow = await current.evaluate(() => (
-      Math.max(...[...document.querySelectorAll('html, main, dialog')].map((part) => part.scrollWidth - part.clientWidth))
+    const overflow = await current.locator('html, main, dialog').evaluateAll((parts) => (
+      Math.max(...parts.map((part) => part.scrollWidth - part.clientWidth))
     ));
     assert.equal(overflow, 0, `${name} is too wide at ${size} size`);
   }

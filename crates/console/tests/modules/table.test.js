@@ -1,9 +1,9 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { linePath } from '../../assets/chart.js';
+import { axisTop, linePoints } from '../../assets/chart.js';
 import { toNumber } from '../../assets/list.js';
 import { matcher, sortItems, visibleRange } from '../../assets/table.js';
-import { ALL_NODES, RETENTION_PERIOD, Samples, recordNodes } from '../../assets/usage.js';
+import { RETENTION_PERIOD, Series, totalUsage } from '../../assets/usage.js';
 
 test('only the visible rows and a margin are rendered', () => {
   assert.deepEqual(visibleRange(0, 360, 36, 10_000), [0, 20]);
@@ -27,25 +27,21 @@ test('a filter finds all words in any order', () => {
   assert.equal(matcher('  ')('anything'), true);
 });
 
-test('usage is kept for an hour', () => {
-  const samples = new Samples();
-  const items = [
-    { metadata: { name: 'n1' }, usage: { cpu: '500m', memory: '1Ki' } },
-    { metadata: { name: 'n2' }, usage: { cpu: '1', memory: '2Ki' } },
-  ];
-  recordNodes(samples, items, 1000);
-  recordNodes(samples, items, RETENTION_PERIOD);
-  assert.deepEqual(samples.of(ALL_NODES), [[1000, 1.5, 3072], [RETENTION_PERIOD, 1.5, 3072]]);
-  recordNodes(samples, items, RETENTION_PERIOD + 1000);
-  assert.deepEqual(samples.of('n1').map(([time]) => time), [RETENTION_PERIOD, RETENTION_PERIOD + 1000]);
-  assert.equal(samples.latest('n1', RETENTION_PERIOD + 1000)[1], 0.5);
-  assert.equal(samples.latest('n1', 2 * RETENTION_PERIOD), null);
-  const restored = new Samples();
-  restored.restore(JSON.parse(JSON.stringify(samples)), RETENTION_PERIOD + 1000);
-  assert.deepEqual(restored.of('n2'), samples.of('n2'));
+test('usage is kept for an hour, and continues the history of the server', () => {
+  const pod = { containers: [{ usage: { cpu: '500m', memory: '1Ki' } }, { usage: { cpu: '1', memory: '2Ki' } }] };
+  assert.deepEqual(totalUsage([pod, { usage: { cpu: '1', memory: '1Ki' } }]), [2.5, 4096]);
+  const series = new Series();
+  [1000, 5000, 9000].forEach((time) => series.add(1, 1, time));
+  series.restore({ kind: 'NodeMetricsList' });
+  series.restore({ kind: 'UsageHistory', intervalSeconds: 60, samples: [[500, 2, 2], [6000, 2, 2]] });
+  assert.deepEqual([series.samples, series.interval], [[[500, 2, 2], [6000, 2, 2], [9000, 1, 1]], 60_000]);
+  series.add(1, 1, RETENTION_PERIOD + 7000);
+  assert.deepEqual(series.samples.map(([time]) => time), [9000, RETENTION_PERIOD + 7000]);
 });
 
-test('a chart line has gaps where samples are missing', () => {
-  const points = [[0, 0], [15_000, 5], [RETENTION_PERIOD / 2, 20], [RETENTION_PERIOD, 10]];
-  assert.equal(linePath(points, 10, RETENTION_PERIOD), 'M0.0 80.0L2.5 40.0M300.0 0.0M600.0 0.0');
+test('a chart covers the samples that exist, and has gaps where they are missing', () => {
+  assert.deepEqual(linePoints([[0, 0], [10, 5], [100, 20]], 10, 10), [[[0, 100], [60, 50]], [[600, 0]]]);
+  assert.deepEqual(linePoints([[7, 5]], 10, 10), [[[0, 50], [600, 50]]]);
+  assert.deepEqual([0, 0.3, 1.5].map((peak) => axisTop(peak, 1000)), [0.001, 0.4, 2]);
+  assert.equal(axisTop(700 * 2 ** 20, 1024), 2 ** 30);
 });
