@@ -70,7 +70,7 @@ export function serverProblems(report) {
 /** Returns the object's condition of the given type, or undefined if it has none. */
 export function findCondition(object, type) {
   const all = object.status?.conditions;
-  return Array.isArray(all) ? all.find((found) => found.type === type) : undefined;
+  return Array.isArray(all) ? all.find((found) => found?.type === type) : undefined;
 }
 
 export function isReady(node) {

@@ -19,6 +19,7 @@ const INITIAL_LINES = 1000;
 const MAX_STREAMS = 20;
 /** The terminal colours that tell pods apart. */
 const COLOURS = [12, 10, 11, 13, 14, 4, 2, 3, 5, 6];
+const RESUME_DELAY = 2000;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT/;
 
 /** Splits a line into its timestamp and its text. */
@@ -74,7 +75,10 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
     const path = apiPath(PODS, namespace, pod.metadata.name, 'log');
     const report = (error) => render(message, error && errorMessage(error));
     stream.isActive = true;
-    await readLog(path, query, stream, lines, report, AbortSignal.any([signal, current.signal]));
+    const streamSignal = AbortSignal.any([signal, current.signal]);
+    // A server that shuts down also ends the log, so it is read again if the container turns out to be still running.
+    stream.mayResume = await readLog(path, query, stream, lines, report, streamSignal) && !query.previous;
+    if (stream.mayResume) await sleep(RESUME_DELAY, streamSignal);
     stream.isActive = false;
     update();
   };
@@ -96,7 +100,7 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
           : undefined;
         if (!streams.has(key)) streams.set(key, { source, last: '' });
         const stream = streams.get(key);
-        if (stream.isActive || stream.run === run) continue;
+        if (stream.isActive || (stream.run === run && !(stream.mayResume && status.state?.running))) continue;
         stream.isWaiting = active >= limit;
         if (stream.isWaiting) continue;
         [stream.run, active] = [run, active + 1];
@@ -140,7 +144,7 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
 
 /**
  * Reads a container's log from `stream.last` on, and follows it unless it is the log of the previous run. Calls
- * `report` with an error that the user should see.
+ * `report` with an error that the user should see. Resolves to true if the server has ended the log.
  */
 async function readLog(path, query, stream, lines, report, signal) {
   let failures = 0;
@@ -162,14 +166,15 @@ async function readLog(path, query, stream, lines, report, signal) {
           { time: padTimestamp(time), text: stripControlSequences(text), source: stream.source }
         )));
       }
-      return;
+      return true;
     } catch (error) {
       if (visibleSignal.aborted) continue;
       // A pod that is gone or between two runs is not a fault, and a lost connection has its own notice.
       if (![0, 400, 404].includes(error.code)) report(error);
-      if (error.code > 0 && error.code < 500) return;
+      if (error.code > 0 && error.code < 500) return false;
     }
     failures += 1;
     await sleep(retryDelay(failures), visibleSignal);
   }
+  return false;
 }

@@ -32,7 +32,8 @@ export function splitAtMatches(text, query) {
  */
 function sourceLabel({ name, colour }) {
   const split = name.lastIndexOf('-', name.includes('/') ? name.indexOf('/') : Infinity) + 1;
-  return el('b', { class: `fg${colour}` }, el('span', { class: 'minor' }, name.slice(0, split)), name.slice(split));
+  return el('b', { class: `fg${colour}` },
+    el('span', { class: 'minor' }, name.slice(0, split)), name.slice(split), ' ');
 }
 
 export class LogLines {
@@ -70,14 +71,12 @@ export class LogLines {
 
   /** @param {Line[]} lines */
   append(lines) {
-    const isInOrder = !(this.#lines.at(-1)?.time > lines[0].time);
     for (const line of lines) {
       this.#lines.push(line.text.length > MAX_LINE_LENGTH
         ? { ...line, text: `${line.text.slice(0, MAX_LINE_LENGTH)}…` }
         : line);
     }
-    if (!isInOrder) this.#lines.sort((a, b) => Number(a.time > b.time) - Number(a.time < b.time));
-    this.#lines.splice(0, this.#lines.length - MAX_LINES);
+    if (this.#lines.length > 2 * MAX_LINES) this.#sortAndTrim();
     this.#update();
   }
 
@@ -99,7 +98,13 @@ export class LogLines {
       .join('');
   }
 
+  #sortAndTrim() {
+    this.#lines.sort((a, b) => Number(a.time > b.time) - Number(a.time < b.time));
+    this.#lines.splice(0, this.#lines.length - MAX_LINES);
+  }
+
   #matching() {
+    this.#sortAndTrim();
     const contains = (/** @type {string} */ text) => text?.toLowerCase().includes(this.#query);
     if (!this.#query) return this.#lines;
     return this.#lines.filter(({ text, source }) => contains(text) || contains(source?.name));

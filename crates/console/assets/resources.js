@@ -86,7 +86,7 @@ export function findResource({ group, version, plural }) {
 
 /** Returns the error for a resource that is not served. */
 export function unknownResourceError({ group, plural }) {
-  return new Error(`The cluster has no resource ${plural} in ${group || 'the core group'}.`);
+  return new Error(`The cluster has no resource ${plural ?? 'without a name'} in ${group || 'the core group'}.`);
 }
 
 /** Returns the resource of a kind, or undefined if it is not served. */

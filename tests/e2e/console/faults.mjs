@@ -95,6 +95,19 @@ await step('putting a version back does not overwrite a newer change unseen', as
   assert.equal(stored().name, 'y');
 });
 
+await step('a log that the server ends is resumed', async () => {
+  let isFirst = true;
+  await page.routeWebSocket(/\/log\?/, (socket) => {
+    if (isFirst) socket.close();
+    else socket.connectToServer();
+    isFirst = false;
+  });
+  await show(`r/apps/v1/deployments/${namespace}/checkout/log`);
+  await page.reload();
+  await page.getByLabel('Search the log').fill('connecting');
+  await see(/^2 of \d+ lines/);
+});
+
 const editor = await openBrowser(serverUrl());
 await editor.step('a missing permission keeps the text', async () => {
   const manifest = 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: mine\n';
