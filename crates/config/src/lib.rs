@@ -138,6 +138,8 @@ pub struct AgentConfig {
     pub taints: Vec<String>,
     /// Cgroup under which pods run.
     pub cgroup_root: String,
+    /// Cgroup driver of an external container runtime, unparsed.
+    pub cgroup_driver: Option<String>,
     /// Socket of an external container runtime.
     pub runtime_endpoint: Option<PathBuf>,
     /// DNS servers for names outside the cluster. If `None`, the machine's resolvers are used. If the list is empty,
@@ -151,6 +153,8 @@ pub struct AgentConfig {
     pub static_pod_path: PathBuf,
     /// Resources reserved for the system, as pairs of resource name and quantity.
     pub system_reserved: Vec<(String, String)>,
+    /// Maximum number of processes and threads in each pod.
+    pub pod_max_pids: Option<u32>,
     /// Policies of the CPU, memory and topology managers.
     pub resource_managers: ResourceManagerSettings,
     /// Hard eviction thresholds, unparsed. If the list is empty, the defaults apply.
@@ -290,6 +294,7 @@ impl AgentConfig {
             unsafe_sysctls: args.allowed_unsafe_sysctls,
             static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
+            pod_max_pids: args.pod_max_pids.filter(|limit| *limit > 0),
             resource_managers,
             eviction_hard: args.eviction_hard,
             image_gc_thresholds: image_gc_thresholds(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
@@ -306,6 +311,7 @@ impl AgentConfig {
             labels,
             taints: lists::split_at_commas(&args.node_taint),
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),
+            cgroup_driver: args.cgroup_driver,
             runtime_endpoint: args.runtime_endpoint,
             cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
             service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,

@@ -1,5 +1,6 @@
 //! The agent's configuration and the paths of its files.
 
+use crate::cgroup::CgroupDriver;
 use crate::defaults;
 use crate::error::{Error, Result};
 use crate::node::pressure::Thresholds;
@@ -49,6 +50,8 @@ pub struct Config {
     pub node_ip6: Option<Ipv6Addr>,
     /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
     pub cgroup_root: String,
+    /// The cgroup driver of the runtime. If None, the agent asks the runtime.
+    pub cgroup_driver: Option<CgroupDriver>,
     /// The socket of an external container runtime. If None, the agent starts its own containerd.
     pub runtime_endpoint: Option<PathBuf>,
     /// Labels to register with, in addition to the well-known ones.
@@ -57,6 +60,8 @@ pub struct Config {
     pub taints: Vec<Taint>,
     /// The maximum number of pods; 110 by default.
     pub max_pods: u32,
+    /// The maximum number of processes and threads in each pod. None means unlimited.
+    pub pod_max_pids: Option<u32>,
     /// The addresses of the cluster's DNS service.
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's DNS domain.
@@ -113,10 +118,12 @@ impl Config {
             is_node_ip_detected: false,
             node_ip6: None,
             cgroup_root: format!("/{}/{name}", defaults::CGROUP_ROOT),
+            cgroup_driver: None,
             runtime_endpoint: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
             max_pods: 110,
+            pod_max_pids: None,
             cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
             cluster_domain: "cluster.local".into(),
             upstream_dns: None,

@@ -14,6 +14,7 @@ pub mod api_connection;
 pub mod cgroup;
 pub mod checkpoint;
 pub mod config;
+mod dbus;
 pub mod defaults;
 pub mod devices;
 pub mod events;

@@ -31,6 +31,9 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // containerd and the shims are killed first, because they could start other processes.
     kill_all(&runtime_pids);
     kill_and_wait(runtime_pids, || cgroup_trees.iter().flat_map(Cgroups::processes).collect()).await;
+    for tree in &cgroup_trees {
+        tree.stop_slices().await;
+    }
     kubelet_dir::remove_all(paths);
     let unmount_result = csi::unmount_recorded_volumes(paths).and(directory::unmount(paths));
     let unmount_result = unmount_result.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));

@@ -12,6 +12,7 @@ use kybern_config::data_dir::RUN_DIR_ENTRIES;
 use kybern_config::lists::{check_key_and_value, check_node_label};
 use kybern_config::{AgentConfig, Component};
 use kybern_node_agent::agent::{Agent, ClusterNetwork, JoinConfig};
+use kybern_node_agent::cgroup::CgroupDriver;
 use kybern_node_agent::config::{Config, Taint};
 use kybern_node_agent::node::pressure::Thresholds;
 use kybern_node_images::pull_records::VerificationPolicy;
@@ -130,6 +131,8 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     config.is_node_ip_detected = settings.is_address_detected;
     config.node_ip6 = settings.ipv6_address;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
+    config.cgroup_driver = parse_cgroup_driver(settings)?;
+    config.pod_max_pids = settings.pod_max_pids;
     config.runtime_endpoint.clone_from(&settings.runtime_endpoint);
     config.labels = settings.labels.iter().cloned().collect();
     config.taints = settings.taints.iter().map(|t| parse_taint(t)).collect::<Result<_>>()?;
@@ -171,6 +174,18 @@ fn parse_verification_policy((policy, allowlist): &(Option<String>, Vec<String>)
     let policy = policy.as_deref().unwrap_or(defaults::IMAGE_VERIFICATION_POLICY);
     let parsed = VerificationPolicy::parse(policy, allowlist);
     parsed.map_err(|e| anyhow::anyhow!("--image-pull-credentials-verification-policy {e}"))
+}
+
+fn parse_cgroup_driver(settings: &AgentConfig) -> Result<Option<CgroupDriver>> {
+    match settings.cgroup_driver.as_deref() {
+        None => Ok(None),
+        Some("cgroupfs") => Ok(Some(CgroupDriver::Cgroupfs)),
+        Some("systemd") if settings.runtime_endpoint.is_some() => Ok(Some(CgroupDriver::Systemd)),
+        Some("systemd") => {
+            bail!("--cgroup-driver systemd needs --runtime-endpoint: the flag does not configure Kybern's containerd")
+        }
+        Some(other) => bail!("--cgroup-driver {other}: must be cgroupfs or systemd"),
+    }
 }
 
 fn parse_reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> {

@@ -47,6 +47,9 @@ pub struct AgentArgs {
     #[arg(long)]
     #[arg(help = defaults::help("Cgroup under which pods run", defaults::CGROUP_ROOT))]
     pub cgroup_root: Option<String>,
+    /// Cgroup driver of the runtime at --runtime-endpoint: cgroupfs or systemd [default: as the runtime reports]
+    #[arg(long)]
+    pub cgroup_driver: Option<String>,
     #[arg(long)]
     #[arg(help = defaults::help("Range of pod addresses, as on the servers", defaults::CLUSTER_CIDR))]
     pub cluster_cidr: Option<String>,
@@ -74,6 +77,9 @@ pub struct AgentArgs {
     /// Resources reserved for the system, such as cpu=500m,memory=1Gi
     #[arg(long, value_delimiter = ',')]
     pub system_reserved: Vec<String>,
+    /// Maximum number of processes and threads in each pod; without it, or with 0, there is no limit
+    #[arg(long)]
+    pub pod_max_pids: Option<u32>,
     /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides cpu in --system-reserved
     #[arg(long)]
     pub reserved_cpus: Option<String>,

@@ -184,6 +184,8 @@ mod tests {
             ("agent", "node-taint: ['b=c:noexecute']", "the effect must be"),
             ("agent", "node-taint: ['b c:NoExecute']", "--node-taint b c"),
             ("agent", "system-reserved: [memory=1GB]", "--system-reserved memory=1GB"),
+            ("agent", "cgroup-driver: sysd", "must be cgroupfs or systemd"),
+            ("agent", "cgroup-driver: systemd", "needs --runtime-endpoint"),
             ("agent", "eviction-hard: memory", "--eviction-hard"),
             ("agent", &format!("private-registry: {}", registries.display()), "registries.yaml"),
             ("agent", "node-label: ['a=b c']", "--node-label a=b c"),

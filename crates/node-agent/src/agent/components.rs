@@ -9,6 +9,7 @@ use crate::checkpoint::CheckpointStore;
 use crate::error::{Error, Result};
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::ingress::IngressRunner;
+use crate::node::allocatable::NodeAllocatable;
 use crate::node::capacity::Capacity;
 use crate::node::housekeeping::Housekeeper;
 use crate::node::pressure::Pressure;
@@ -133,10 +134,10 @@ impl Agent {
             informers,
             writer: Writer::new(transport, "kubelet", 0),
             allocatable: capacity.allocatable(&self.config.system_reserved, &self.config.eviction_thresholds),
-            capacity,
             network_ready: network.ready(),
             pod_cidrs: network.pod_cidrs(),
-            managers: self.start_managers(&components, &cgroups, commands, tasks),
+            managers: self.start_managers(&components, &cgroups, &capacity, commands, tasks),
+            capacity,
             cgroups,
             resources,
         };
@@ -230,6 +231,7 @@ impl Agent {
         &self,
         components: &Components,
         cgroups: &Cgroups,
+        capacity: &Capacity,
         commands: mpsc::Sender<Command>,
         tasks: &AgentTasks,
     ) -> ManagerChannels {
@@ -254,6 +256,7 @@ impl Agent {
             runtime: components.runtime.clone(),
             manages_runtime: self.config.runtime_endpoint.is_none(),
             cgroups: cgroups.clone(),
+            allocatable: NodeAllocatable::new(capacity, &self.config.system_reserved),
             stats: components.stats.clone(),
             clock: self.clock.clone(),
             pods,
@@ -449,10 +452,13 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
     }
 }
 
-/// Returns the runtime's cgroup driver, or cgroupfs if the runtime does not report it.
-pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime) -> CgroupDriver {
+/// Returns the `configured` cgroup driver, or else the runtime's, or cgroupfs if the runtime does not report it.
+pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime, configured: Option<CgroupDriver>) -> CgroupDriver {
+    if let Some(driver) = configured {
+        return driver;
+    }
     runtime.cgroup_driver().await.unwrap_or_else(|e| {
-        tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs");
+        tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs unless --cgroup-driver is set");
         CgroupDriver::default()
     })
 }

@@ -138,7 +138,7 @@ impl Agent {
         let (credential, engine) = startup?;
         let version = engine.runtime().version().await?;
         let features = self.runtime_features(&version, &components::wait_for_runtime_status(&*engine.runtime()).await?);
-        let cgroup_driver = components::read_cgroup_driver(&*engine.runtime()).await;
+        let cgroup_driver = components::read_cgroup_driver(&*engine.runtime(), self.config.cgroup_driver).await;
         let node_tls = self.new_node_tls(Some(&credential))?;
         let tls_config = {
             let node_tls = node_tls.clone();
@@ -156,7 +156,7 @@ impl Agent {
         self.start_certificate_tasks(credential, &api, &node_tls, &tasks);
         let components = Components {
             node_pods: self.pod_informer(&api, &tasks.cancel),
-            stats: Arc::new(self.stats_provider(engine.runtime())),
+            stats: Arc::new(self.stats_provider(engine.runtime()).with_cgroup_driver(cgroup_driver)),
             csi: self.csi_volumes(&api, &tasks.cancel),
             net_check: self.net_check(&api),
             connect: tls_connect(tls_config),
@@ -415,5 +415,12 @@ mod tests {
         let (clock, ids) = (Arc::new(SystemClock::default()), Arc::new(SystemIdGenerator));
         let error = Agent::new(config, join, networks, clock, ids).run(CancellationToken::new()).await.unwrap_err();
         assert!(error.to_string().starts_with("--node-ip: a node needs an IPv4 address"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_configured_cgroup_driver_overrides_the_runtimes() {
+        let (runtime, systemd) = (kybern_node_runtime::fake::FakeRuntime::default(), CgroupDriver::Systemd);
+        assert_eq!(components::read_cgroup_driver(&runtime, None).await, CgroupDriver::Cgroupfs);
+        assert_eq!(components::read_cgroup_driver(&runtime, Some(systemd)).await, systemd);
     }
 }

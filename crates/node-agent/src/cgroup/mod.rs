@@ -2,7 +2,10 @@
 //! and v2. The runtime manages the container cgroups below each pod's cgroup. If systemd manages cgroups, the tree
 //! consists of slices: `kybern.slice/kybern-n1.slice/kybern-n1-kubepods.slice`.
 
+mod systemd;
+
 use crate::error::{Error, Result};
+use crate::{dbus, defaults};
 pub use kybern_node_runtime::CgroupDriver;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -16,6 +19,10 @@ pub const CPU_PERIOD: i64 = 100_000;
 const MIN_QUOTA: i64 = 1_000;
 /// cgroup v1 reports "no limit" as a number close to `i64::MAX`. Anything above this value counts as unlimited.
 const UNLIMITED_THRESHOLD: i64 = i64::MAX / 2;
+/// The value that removes an earlier limit on memory or process IDs.
+pub const UNLIMITED: i64 = i64::MAX;
+/// The largest limit on process IDs that the kernel accepts.
+const MAX_PIDS: i64 = 4_194_304;
 /// The controller for huge pages.
 const HUGETLB: &str = "hugetlb";
 /// The smallest number of CPU shares.
@@ -79,6 +86,8 @@ pub struct Limits {
     pub quota: Option<i64>,
     /// Memory in bytes.
     pub memory: Option<i64>,
+    /// The number of processes and threads.
+    pub pids: Option<i64>,
     /// Huge page limits in bytes, keyed by the kernel's name for the page size (`2MB`). Sizes that are not listed stay
     /// unchanged.
     pub huge_pages: BTreeMap<String, i64>,
@@ -87,6 +96,11 @@ pub struct Limits {
 /// Returns the CPU shares for a request in millicores.
 pub fn cpu_shares(millicores: i64) -> i64 {
     (millicores.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
+}
+
+/// Maps the range of CPU shares, 2 to 262144, linearly to the range of cgroup v2's weights, 1 to 10000.
+fn cpu_weight(shares: i64) -> i64 {
+    1 + (shares - MIN_SHARES) * 9999 / (MAX_SHARES - MIN_SHARES)
 }
 
 /// Returns the CPU quota for a limit in millicores.
@@ -135,17 +149,19 @@ pub struct Cgroups {
     root: String,
     driver: CgroupDriver,
     hierarchies: Vec<Hierarchy>,
+    /// The socket through which systemd is reached. None if the tree is not in the machine's hierarchies.
+    system_bus: Option<PathBuf>,
 }
 
 impl Cgroups {
     /// Returns the tree below `root` (for example `/kybern/n1`) in every mounted hierarchy.
     pub fn new(root: &str) -> Self {
-        Self::with_mount(Path::new(CGROUP_MOUNT), root)
+        Self { system_bus: Some(dbus::SOCKET.into()), ..Self::with_mount(Path::new(CGROUP_MOUNT), root) }
     }
     /// Like `new`, but looks for the hierarchies in `mount` instead of `/sys/fs/cgroup`.
     pub(crate) fn with_mount(mount: &Path, root: &str) -> Self {
         let root = format!("/{}", root.trim_matches('/'));
-        Self { root, driver: CgroupDriver::default(), hierarchies: hierarchies(mount) }
+        Self { root, driver: CgroupDriver::default(), hierarchies: hierarchies(mount), system_bus: None }
     }
 
     /// Returns the same tree, laid out for this cgroup driver.
@@ -171,6 +187,11 @@ impl Cgroups {
             CgroupDriver::Cgroupfs => path,
             CgroupDriver::Systemd => systemd_slices(&path),
         }
+    }
+
+    /// Returns the root of the tree if it is the default one. Any other root may belong to the machine's administrator.
+    pub(crate) fn default_root(&self) -> Option<String> {
+        (self.root.strip_prefix('/') == Some(defaults::CGROUP_ROOT)).then(|| self.path(""))
     }
 
     /// Returns the cgroup that contains the pods of a QoS class.
@@ -215,7 +236,7 @@ impl Cgroups {
     /// Creates a pod's cgroup and sets its limits. Idempotent.
     ///
     /// # Errors
-    /// When the kernel rejects a limit, or cannot limit memory.
+    /// When the kernel rejects a limit, or cannot limit memory or process IDs.
     pub fn ensure(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         if limits.memory.is_some() && !self.can_limit_memory() {
             return Err(Error::Setup(NO_MEMORY_CONTROLLER.into()));
@@ -226,7 +247,45 @@ impl Cgroups {
                 controller => ensure_v1(controller, &cgroup_dir(&hierarchy.path, cgroup), limits)?,
             }
         }
+        if limits.pids.is_some() && !self.hierarchies.is_empty() && !self.has_controller("pids") {
+            return Err(Error::Setup("cannot limit process IDs: the kernel's cgroups have no pids controller".into()));
+        }
         Ok(())
+    }
+
+    /// Like [`Self::ensure`], but also passes the limits to systemd if it manages cgroups.
+    ///
+    /// # Errors
+    /// As for [`Self::ensure`]. An error from systemd is only logged, because the limits take effect without it.
+    pub async fn apply(&self, cgroup: &str, limits: &Limits) -> Result<()> {
+        if let Some((socket, slice)) = self.systemd_unit(cgroup)
+            && let Err(error) = systemd::set_limits(socket, slice, limits, self.is_version_2()).await
+        {
+            tracing::warn!(slice, %error, "cannot pass a cgroup's limits to systemd, so a reload may reset them");
+        }
+        self.ensure(cgroup, limits)
+    }
+
+    /// Returns the socket of the system bus and the name of the cgroup's slice, if systemd manages cgroups.
+    fn systemd_unit<'a>(&'a self, cgroup: &'a str) -> Option<(&'a Path, &'a str)> {
+        let socket = self.system_bus.as_deref().filter(|_| self.uses_systemd())?;
+        Some((socket, cgroup.rsplit_once('/')?.1))
+    }
+
+    async fn stop_slice(&self, cgroup: &str) {
+        if let Some((socket, slice)) = self.systemd_unit(cgroup)
+            && let Err(error) = systemd::stop(socket, slice).await
+        {
+            tracing::warn!(slice, %error, "cannot stop a slice");
+        }
+    }
+
+    /// Stops the slices of the tree, if systemd manages cgroups and the tree exists.
+    pub(crate) async fn stop_slices(&self) {
+        let cgroup = self.default_root().unwrap_or_else(|| self.qos_cgroup(QosClass::Guaranteed));
+        if self.hierarchies.iter().any(|hierarchy| cgroup_dir(&hierarchy.path, &cgroup).exists()) {
+            self.stop_slice(&cgroup).await;
+        }
     }
 
     /// Clears the hierarchies, so that tests never touch the machine's cgroups.
@@ -251,6 +310,17 @@ impl Cgroups {
     /// Returns the memory limit of a cgroup in bytes. None means unlimited.
     pub fn memory_limit(&self, cgroup: &str) -> Option<i64> {
         self.read_byte_count(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_THRESHOLD)
+    }
+
+    /// Returns the limit on the processes and threads of a cgroup. None means unlimited.
+    pub(crate) fn pid_limit(&self, cgroup: &str) -> Option<i64> {
+        self.read(cgroup, "pids.max", "pids.max")?.trim().parse().ok()
+    }
+
+    /// Returns the CPU shares of a cgroup. On cgroup v2, they are computed from its weight.
+    pub(crate) fn shares(&self, cgroup: &str) -> Option<i64> {
+        let value: i64 = self.read(cgroup, "cpu.weight", "cpu.shares")?.trim().parse().ok()?;
+        Some(if self.is_version_2() { MIN_SHARES + (value - 1) * (MAX_SHARES - MIN_SHARES) / 9999 } else { value })
     }
 
     /// Returns the memory usage of a cgroup in bytes, including the page cache. None if the kernel does not report it.
@@ -296,8 +366,9 @@ impl Cgroups {
     ///
     /// # Errors
     /// When a directory cannot be removed.
-    pub fn remove_pod(&self, qos: QosClass, uid: &str) -> Result<()> {
+    pub async fn remove_pod(&self, qos: QosClass, uid: &str) -> Result<()> {
         let cgroup = self.pod_cgroup(qos, uid);
+        self.stop_slice(&cgroup).await;
         self.remove(&cgroup).inspect_err(|_| kill_all(&self.processes_in(&cgroup)))
     }
 
@@ -369,6 +440,11 @@ fn create_dir(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path).map_err(Error::file("create", path))
 }
 
+fn write_pid_limit(cgroup: &Path, limit: i64) -> Result<()> {
+    let file = cgroup.join("pids.max");
+    if limit > MAX_PIDS { write(file, "max") } else { write(file, limit) }
+}
+
 fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
     let has_controller = |name: &str| controller.split(',').any(|c| c == name);
     if has_controller("cpu") {
@@ -392,6 +468,10 @@ fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
             write(path.join("memory.limit_in_bytes"), memory)?;
         }
     }
+    if let Some(pids) = limits.pids.filter(|_| has_controller("pids")) {
+        create_dir(path)?;
+        write_pid_limit(path, pids)?;
+    }
     if has_controller(HUGETLB) && !limits.huge_pages.is_empty() {
         create_dir(path)?;
         for (size, limit) in &limits.huge_pages {
@@ -409,14 +489,16 @@ fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
         create_dir(&path)?;
     }
     if let Some(shares) = limits.shares {
-        // Map the range of CPU shares, [2, 262144], linearly to the range of weights, [1, 10000].
-        write(path.join("cpu.weight"), 1 + (shares - 2) * 9999 / 262_142)?;
+        write(path.join("cpu.weight"), cpu_weight(shares))?;
     }
     if let Some(quota) = limits.quota {
         write(path.join("cpu.max"), format!("{quota} {CPU_PERIOD}"))?;
     }
     if let Some(memory) = limits.memory {
         write(path.join("memory.max"), memory)?;
+    }
+    if let Some(pids) = limits.pids {
+        write_pid_limit(&path, pids)?;
     }
     for (size, limit) in &limits.huge_pages {
         write(path.join(format!("hugetlb.{size}.max")), limit)?;

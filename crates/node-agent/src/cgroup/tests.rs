@@ -21,8 +21,8 @@ fn concurrent_writability_checks_all_succeed() {
     assert!(!can_create_cgroups(&mount.path().join("nowhere")));
 }
 
-#[test]
-fn processes_that_block_the_removal_of_a_pod_cgroup_are_killed() {
+#[tokio::test]
+async fn processes_that_block_the_removal_of_a_pod_cgroup_are_killed() {
     use std::os::unix::process::ExitStatusExt;
     let mount = tempfile::tempdir().unwrap();
     let container = mount.path().join("pids/n1/kubepods/podu1/container");
@@ -30,7 +30,7 @@ fn processes_that_block_the_removal_of_a_pod_cgroup_are_killed() {
     std::fs::write(mount.path().join("pids/cgroup.procs"), "").unwrap();
     let mut process = std::process::Command::new("sleep").arg("600").spawn().unwrap();
     std::fs::write(container.join("cgroup.procs"), format!("0\n{}\n", process.id())).unwrap();
-    assert!(Cgroups::with_mount(mount.path(), "n1").remove_pod(QosClass::Guaranteed, "u1").is_err());
+    assert!(Cgroups::with_mount(mount.path(), "n1").remove_pod(QosClass::Guaranteed, "u1").await.is_err());
     assert_eq!(process.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
 }
 
@@ -46,7 +46,7 @@ fn pod_cgroup_is_created_limited_and_removed() {
     assert_eq!(pod_cgroup, "/kybern/n1/kubepods/burstable/podu1");
     assert!(cgroups.has_hugetlb());
     let huge_pages = [("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)].into();
-    let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), huge_pages };
+    let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), pids: None, huge_pages };
     cgroups.ensure(&pod_cgroup, &limits).unwrap();
     let read = |p: &str| std::fs::read_to_string(mount.path().join(p)).unwrap();
     assert_eq!(read("cpu/kybern/n1/kubepods/burstable/podu1/cpu.cfs_quota_us"), "50000");
@@ -154,4 +154,14 @@ fn only_missing_controllers_are_delegated() {
         delegate_controllers(cgroup.path());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
     }
+}
+
+#[test]
+fn a_pid_limit_without_a_pids_controller_is_an_error() {
+    let mount = tempfile::tempdir().unwrap();
+    std::fs::create_dir(mount.path().join("cpu")).unwrap();
+    std::fs::write(mount.path().join("cpu/cgroup.procs"), "").unwrap();
+    let limits = Limits { pids: Some(100), ..Limits::default() };
+    let error = Cgroups::with_mount(mount.path(), "x").ensure("/x/p", &limits).unwrap_err();
+    assert!(error.to_string().contains("no pids controller"), "{error}");
 }

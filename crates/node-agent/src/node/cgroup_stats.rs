@@ -241,6 +241,11 @@ pub(super) fn read_memory(cgroups: &Cgroups, cgroup: &str) -> Vec<(&'static str,
     values.into_iter().filter_map(|(field, value)| Some((field, value?))).collect()
 }
 
+/// Returns the part of a cgroup's memory usage that the kernel cannot easily reclaim, in bytes.
+pub(super) fn read_working_set(cgroups: &Cgroups, cgroup: &str) -> Option<i64> {
+    read_memory(cgroups, cgroup).into_iter().find(|(field, _)| *field == "workingSetBytes").map(|(_, bytes)| bytes)
+}
+
 /// The files of a cgroup.
 struct CgroupFiles<'a> {
     cgroups: &'a Cgroups,

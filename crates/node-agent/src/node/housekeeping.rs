@@ -1,5 +1,6 @@
 //! Periodic maintenance of the node: eviction under node pressure, image garbage collection and log rotation.
 
+use super::allocatable::NodeAllocatable;
 use super::capacity::{FsStats, PidStats};
 use super::disk_usage::{VOLUME_DIRS, directory_usage};
 use super::pressure::{
@@ -51,6 +52,8 @@ pub struct Housekeeper {
     pub manages_runtime: bool,
     /// The node's cgroups.
     pub cgroups: Cgroups,
+    /// The resources that all pods together may use.
+    pub allocatable: NodeAllocatable,
     /// The node's resource usage.
     pub stats: Arc<StatsProvider>,
     /// The clock.
@@ -76,6 +79,8 @@ struct HousekeepingState {
     pressure_history: PressureHistory,
     usage_times: ImageUsageTimes,
     shim_cleanup: ShimCleanup,
+    /// The limits that were last set on the cgroups above the pods' own, by cgroup.
+    cgroup_limits: BTreeMap<String, Limits>,
     run_count: u64,
 }
 
@@ -98,7 +103,7 @@ impl Housekeeper {
         let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
         log_failure("rotate container logs", log_rotation::rotate_logs(&*self.runtime, &self.paths, &timestamp).await);
         log_failure("link container logs", log_collection::update_links(&*self.runtime, &self.paths).await);
-        log_failure("set the CPU shares of the QoS classes", self.set_qos_shares());
+        self.set_cgroup_limits(state).await;
         let under_pressure = false;
         log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
         let mut shortages = self.find_shortages();
@@ -121,20 +126,38 @@ impl Housekeeper {
         }
     }
 
-    /// Sets the CPU shares of the QoS cgroups, so that pods with CPU requests take precedence over those without.
-    fn set_qos_shares(&self) -> Result<()> {
+    /// Enforces the node's reservations, and sets the CPU shares of the QoS classes.
+    async fn set_cgroup_limits(&self, state: &mut HousekeepingState) {
+        let mut desired = self.allocatable.cgroup_limits(&self.cgroups);
+        desired.extend(self.qos_shares());
+        for (cgroup, limits) in desired {
+            // systemd only needs to know of changes.
+            let result = if state.cgroup_limits.get(&cgroup) == Some(&limits) {
+                self.cgroups.ensure(&cgroup, &limits)
+            } else {
+                self.cgroups.apply(&cgroup, &limits).await
+            };
+            log_failure("set the limits of the node's cgroups", result);
+            state.cgroup_limits.insert(cgroup, limits);
+        }
+    }
+
+    /// Returns the QoS cgroups with their CPU shares. Pods with CPU requests take precedence over those without.
+    fn qos_shares(&self) -> [(String, Limits); 2] {
         let pods = self.active_pods();
         let burstable = pods.iter().filter(|p| resources::qos_class(p) == QosClass::Burstable);
         let burstable_millicores: i64 = burstable.map(|p| resources::pod_requests(p).0).sum();
-        for (qos, millicores) in [(QosClass::Burstable, burstable_millicores), (QosClass::BestEffort, 0)] {
+        [(QosClass::Burstable, burstable_millicores), (QosClass::BestEffort, 0)].map(|(qos, millicores)| {
             let limits = Limits { shares: Some(cgroup::cpu_shares(millicores)), ..Limits::default() };
-            self.cgroups.ensure(&self.cgroups.qos_cgroup(qos), &limits)?;
-        }
-        Ok(())
+            (self.cgroups.qos_cgroup(qos), limits)
+        })
     }
 
+    /// Returns the shortages in the cgroup of all pods, followed by those of the whole machine.
     fn find_shortages(&self) -> Vec<Shortage> {
-        pressure::thresholds_met(&observe_signals(self.paths.data_dir()), &self.thresholds)
+        let pod_memory = self.allocatable.observe_memory(&self.cgroups).map(|memory| (Signal::Memory, memory));
+        let observations = [BTreeMap::from_iter(pod_memory), observe_signals(self.paths.data_dir())];
+        observations.iter().flat_map(|signals| pressure::thresholds_met(signals, &self.thresholds)).collect()
     }
 
     /// Removes unused images if the disk is filling up, or all unused images if `under_pressure` is true.
@@ -382,6 +405,7 @@ fn directory_size(dir: &Path) -> i64 {
 mod tests {
     use super::*;
     use crate::mounts::unmount_below;
+    use crate::node::capacity::Capacity;
     use crate::volumes::sub_path;
     use kybern_api::environment::FixedClock;
     use kybern_api::static_pods::MIRROR_ANNOTATION;
@@ -497,17 +521,18 @@ mod tests {
         assert!(observations[&Signal::NodeFs].capacity > 0);
     }
 
-    #[tokio::test]
-    async fn pressure_is_detected_even_if_other_steps_fail() {
-        let (dir, runtime) = (tempfile::tempdir().unwrap(), Arc::new(FakeRuntime::default()));
+    /// Returns a housekeeper whose runtime is down.
+    fn housekeeper(dir: &tempfile::TempDir, threshold: &str) -> Housekeeper {
+        let runtime = Arc::new(FakeRuntime::default());
         runtime.state.lock().is_unavailable = true;
         let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));
         let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
-        let housekeeper = Housekeeper {
+        Housekeeper {
             paths: Paths::new(dir.path(), dir.path()),
             runtime: runtime.clone(),
             manages_runtime: false,
             cgroups: Cgroups::new("/kybern-test/none").without_hierarchies(),
+            allocatable: NodeAllocatable::default(),
             stats: Arc::new(StatsProvider::new(
                 "n1",
                 runtime,
@@ -518,11 +543,34 @@ mod tests {
             clock,
             pods: Informer::start(api, pods, Selection::default(), None, CancellationToken::new()),
             commands: mpsc::channel(1).0,
-            thresholds: Thresholds::parse(&["memory.available<1Pi".into()]).unwrap(),
+            thresholds: Thresholds::parse(&[threshold.into()]).unwrap(),
             image_gc_thresholds: (85, 80),
             pull_records: Arc::new(PullRecords::new(&dir.path().join("pulls"), VerificationPolicy::default())),
             pressures: watch::Sender::default(),
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn pressure_is_detected_even_if_other_steps_fail() {
+        let dir = tempfile::tempdir().unwrap();
+        let housekeeper = housekeeper(&dir, "memory.available<1Pi");
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
+    }
+
+    #[tokio::test]
+    async fn pods_that_fill_their_cgroup_cause_memory_pressure() {
+        let (dir, mount) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory").unwrap();
+        let mut housekeeper = housekeeper(&dir, "memory.available<1Ki");
+        let capacity = Capacity { memory: 2 << 20, ..Capacity::default() };
+        let reserved = BTreeMap::from([("memory".to_owned(), "1Mi".parse().unwrap())]);
+        housekeeper.allocatable = NodeAllocatable::new(&capacity, &reserved);
+        housekeeper.cgroups = Cgroups::with_mount(mount.path(), "n1");
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert_eq!(housekeeper.cgroups.memory_limit("/n1/kubepods"), Some(1 << 20));
+        assert!(housekeeper.pressures.borrow().is_empty());
+        std::fs::write(mount.path().join("n1/kubepods/memory.current"), "1048000").unwrap();
         housekeeper.run_once(&mut HousekeepingState::default()).await;
         assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
     }

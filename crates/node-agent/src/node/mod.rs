@@ -1,5 +1,6 @@
 //! The node: its certificate, registration, lease, capacity, conditions and maintenance.
 
+pub mod allocatable;
 pub mod capacity;
 pub mod certificate;
 mod cgroup_stats;

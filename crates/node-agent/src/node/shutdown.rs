@@ -3,6 +3,7 @@
 //! critical pods, so other pods' volumes are unmounted before the drivers exit.
 
 use super::logind;
+use crate::dbus;
 use crate::pods::Command;
 use crate::pods::spec::{SYSTEM_CRITICAL_PRIORITY, static_uid};
 use crate::pods::status::Termination;
@@ -130,7 +131,7 @@ async fn wait_for_power_failure() {
 async fn wait_for_logind() -> logind::PendingShutdown {
     let delay = Duration::try_from(GRACE_PERIOD + GRACE_PERIOD_CRITICAL_PODS).unwrap_or_default() + REPORT_MARGIN * 2;
     loop {
-        match logind::wait_for_shutdown(Path::new(logind::SOCKET), Path::new(logind::CONFIG_FILE), delay).await {
+        match logind::wait_for_shutdown(Path::new(dbus::SOCKET), Path::new(logind::CONFIG_FILE), delay).await {
             Ok(shutdown) => return shutdown,
             Err(e) if e.kind() == io::ErrorKind::NotFound => std::future::pending().await,
             Err(e) => tracing::debug!(error = %e, "cannot watch logind for shutdowns"),

@@ -89,18 +89,18 @@ impl PodWorker {
         self.check_container_memory_usage(pod, id, &container).await?;
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
-        self.raise_pod_limits(pod)?;
+        self.raise_pod_limits(pod).await?;
         let desired = resources::linux_resources(pod, &container, self.context.node_resources(&cgroup));
         self.context.runtime.update_container(id, desired).await?;
-        self.apply_pod_limits(pod, name)?;
+        self.apply_pod_limits(pod, name).await?;
         self.record_applied_resources(pod, &container)
     }
 
     /// Applies the allocated pod-level resources to the pod's cgroup.
-    pub(super) fn resize_pod(&mut self, pod: &Pod) -> Result<()> {
+    pub(super) async fn resize_pod(&mut self, pod: &Pod) -> Result<()> {
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
-        self.apply_pod_limits(pod, "")?; // No container was resized.
+        self.apply_pod_limits(pod, "").await?; // No container was resized.
         self.resources.pod_applied = self.resources.pod_allocated.clone();
         self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
     }
@@ -111,12 +111,13 @@ impl PodWorker {
         let mut limits = resources::pod_limits(pod, &context.huge_page_sizes);
         // Containers with exclusive CPUs need no CPU quota; it would only throttle them.
         limits.quota = limits.quota.filter(|_| !context.resources.has_exclusive_cpus(uid));
+        limits.pids = context.config.pod_max_pids.map(i64::from);
         (context.cgroups.pod_cgroup(resources::qos_class(pod), uid), limits)
     }
 
     /// Raises the limits of the pod's cgroup to the allocated ones, but never lowers them. This must happen before a
     /// container is resized, because cgroup v1 rejects a container CPU limit above the pod's.
-    pub(super) fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
+    pub(super) async fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
         let (cgroup, desired) = self.pod_limits(pod);
         let current = self.context.cgroups.limits(&cgroup);
         let larger = |current: Option<i64>, desired: Option<i64>| current.map(|c| desired.map_or(c, |d| d.max(c)));
@@ -124,22 +125,24 @@ impl PodWorker {
         if (quota, memory) == (current.quota, current.memory) {
             return Ok(());
         }
-        self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..desired })
+        self.context.cgroups.apply(&cgroup, &Limits { quota, memory, ..desired }).await
     }
 
     /// Applies the allocated limits to the pod's cgroup after `resized_container` was resized. Other containers may
     /// still have CPU limits above the pod's new limit. Cgroup v1 rejects that, so the pod's limit is only fully
     /// lowered once all of those containers have been resized.
-    pub(super) fn apply_pod_limits(&self, pod: &Pod, resized_container: &str) -> Result<()> {
+    pub(super) async fn apply_pod_limits(&self, pod: &Pod, resized_container: &str) -> Result<()> {
         let (cgroup, mut limits) = self.pod_limits(pod);
-        let others =
-            self.resources.applied.iter().filter(|(name, _)| *name != resized_container && self.is_running(name));
-        let container_quotas = others.filter_map(|(_, applied)| {
-            let limit = applied.limits.as_ref()?.get("cpu")?.0.parse::<Quantity>().ok()?;
-            Some(cgroup::cpu_quota(limit.milli()))
+        limits.quota = limits.quota.map(|pod_quota| {
+            let others =
+                self.resources.applied.iter().filter(|(name, _)| *name != resized_container && self.is_running(name));
+            let container_quotas = others.filter_map(|(_, applied)| {
+                let limit = applied.limits.as_ref()?.get("cpu")?.0.parse::<Quantity>().ok()?;
+                Some(cgroup::cpu_quota(limit.milli()))
+            });
+            container_quotas.fold(pod_quota, i64::max)
         });
-        limits.quota = limits.quota.map(|pod_quota| container_quotas.fold(pod_quota, i64::max));
-        self.context.cgroups.ensure(&cgroup, &limits)
+        self.context.cgroups.apply(&cgroup, &limits).await
     }
 
     /// Rejects lowering the pod's memory limit below the pod's current usage, because its containers would be killed.

@@ -79,7 +79,7 @@ impl PodWorker {
                 return Ok(self.record_resize(pod, result));
             }
             Action::ResizePod => {
-                let result = self.resize_pod(pod);
+                let result = self.resize_pod(pod).await;
                 return Ok(self.record_resize(pod, result));
             }
             Action::StartContainer { name, attempt, backoff_step } => {

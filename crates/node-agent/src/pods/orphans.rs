@@ -119,7 +119,7 @@ async fn remove_pod(context: &PodContext, uid: &str) -> Result<()> {
     result = result.and(context.csi.unmount_pod(uid).await);
     result = result.and(volumes::tear_down(&context.paths, uid).await).and(context.paths.remove_logs(uid));
     for qos in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
-        result = result.and(context.cgroups.remove_pod(qos, uid));
+        result = result.and(context.cgroups.remove_pod(qos, uid).await);
     }
     result
 }

@@ -96,6 +96,7 @@ pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
         shares: Some(cgroup::cpu_shares(pod_requests(pod).0)),
         quota: limit_of("cpu").map(|q| cgroup::cpu_quota(q.milli())),
         memory: limit_of("memory").map(Quantity::value),
+        pids: None,
         huge_pages: huge_page_limits(huge_page_sizes, |name| PodRequests::from_pod(pod).request(name)),
     }
 }

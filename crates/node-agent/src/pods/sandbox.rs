@@ -76,7 +76,7 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
         )));
     }
     let (cgroup, limits) = worker.pod_limits(pod);
-    context.cgroups.ensure(&cgroup, &limits)?;
+    context.cgroups.apply(&cgroup, &limits).await?;
     let (mut sandbox_config, dns_warnings) =
         config::sandbox_config(&context.config, pod, attempt, &cgroup, context.seccomp)?;
     if let Some(userns) = context.user_namespaces.for_pod(&context.paths, pod)? {

@@ -102,7 +102,7 @@ pub(super) async fn start_container(
             worker.waiting_containers.remove(name);
             worker.record_applied_resources(pod, &container)?;
             // If the container restarted for a resize, the limits on the pod's cgroup may have to change too.
-            if let Err(error) = worker.apply_pod_limits(pod, name) {
+            if let Err(error) = worker.apply_pod_limits(pod, name).await {
                 tracing::warn!(pod = %worker.involved_object, %error, "cannot lower the limits of the pod's cgroup");
             }
             let is_new = true;
@@ -337,7 +337,7 @@ impl ContainerStart<'_> {
         event_object: &InvolvedObject,
     ) -> std::result::Result<String, StartError> {
         let context = &worker.context;
-        worker.raise_pod_limits(self.pod)?;
+        worker.raise_pod_limits(self.pod).await?;
         let cgroup = self.pod_cgroup(context);
         let (mut sandbox_config, _) =
             config::sandbox_config(&context.config, self.pod, sandbox.attempt, &cgroup, context.seccomp)?;

@@ -215,7 +215,7 @@ impl PodWorker {
     /// Releases everything that the pod's containers used. Idempotent, because every step of a removal may be repeated.
     async fn release_resources(&mut self, pod: &Pod) -> Result<()> {
         let (context, uid) = (self.context.clone(), self.involved_object.uid.clone());
-        context.cgroups.remove_pod(resources::qos_class(pod), &uid)?;
+        context.cgroups.remove_pod(resources::qos_class(pod), &uid).await?;
         context.release_pod(&uid);
         context.references.unregister_pod(&uid);
         context.tokens.remove_pod(&uid);

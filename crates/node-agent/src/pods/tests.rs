@@ -68,6 +68,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
     let writer = Writer::new(transport.clone(), "kubelet", 0);
     let mut config = Config::new("n1", dir.path(), &dir.path().join("run"), [127, 0, 0, 1].into());
     config.kubelet_dir = dir.path().join("kubelet");
+    config.pod_max_pids = controllers.contains(&"pids").then_some(100);
     let informer = |plural: &str| {
         let resource = Resource::new("", "v1", plural);
         Informer::start(transport.clone(), resource, Selection::default(), None, cancel.clone())
@@ -524,6 +525,14 @@ async fn the_sync_loop_of_an_idle_node_is_not_stuck() {
     node.context.sync_loop.record();
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert!(!node.context.sync_loop.is_stuck());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pods_cgroup_has_the_configured_pid_limit() {
+    let node = start_node_with_cgroup_controllers(&["pids"]);
+    let uid = node.create_pod().await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    assert_eq!(node.context.cgroups.pid_limit(&format!("/n1/kubepods/besteffort/pod{uid}")), Some(100));
 }
 
 /// Returns a `containers` list with one container that has this CPU limit and resize policy.

@@ -82,6 +82,7 @@ fn pod_fields(config: &Config, cgroup_driver: CgroupDriver) -> Value {
         "runtimeRequestTimeout": format_duration(cri::CALL_TIMEOUT),
         "cgroupDriver": driver,
         "cgroupRoot": config.cgroup_root,
+        "podPidsLimit": config.pod_max_pids.map_or(-1, i64::from),
         "cpuCFSQuotaPeriod": format!("{}ms", CPU_PERIOD / 1000),
         "clusterDNS": dns_servers,
         "clusterDomain": config.cluster_domain,
@@ -197,6 +198,7 @@ mod tests {
     fn defaults_are_reported_and_unset_fields_are_omitted() {
         let expected = json!({
             "maxPods": 110,
+            "podPidsLimit": -1,
             "cgroupDriver": "cgroupfs",
             "clusterDNS": ["10.43.0.10"],
             "containerRuntimeEndpoint": "unix:///s/containerd.sock",

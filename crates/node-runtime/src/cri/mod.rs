@@ -147,6 +147,15 @@ fn image_spec(reference: &str) -> Option<pb::ImageSpec> {
     Some(pb::ImageSpec { image: reference.to_owned(), ..Default::default() })
 }
 
+/// Returns the cgroup driver of the default runtime handler. `config` is the JSON in containerd's verbose status.
+fn configured_driver(config: &str) -> Option<CgroupDriver> {
+    let config: kybern_json::Value = kybern_json::from_str(config).ok()?;
+    let containerd = &config["containerd"];
+    let handler = &containerd["runtimes"][containerd["defaultRuntimeName"].as_str()?];
+    let uses_systemd = handler["options"]["SystemdCgroup"].as_bool()?;
+    Some(if uses_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs })
+}
+
 #[async_trait::async_trait]
 impl Runtime for CriClient {
     async fn version(&self) -> Result<pb::VersionResponse> {
@@ -163,9 +172,14 @@ impl Runtime for CriClient {
         let response =
             match with_timeout(CALL_TIMEOUT, "RuntimeConfig", self.runtime.clone().runtime_config(request)).await {
                 // Runtimes before containerd 2.0 and CRI-O 1.28 do not support this call.
-                Err(Error::Runtime { code: tonic::Code::Unimplemented, .. }) => return Ok(CgroupDriver::Cgroupfs),
-                response => response?,
+                Err(Error::Runtime { code: tonic::Code::Unimplemented, .. }) => None,
+                response => Some(response?),
             };
+        let Some(response) = response else {
+            let request = pb::StatusRequest { verbose: true };
+            let status = with_timeout(CALL_TIMEOUT, "Status", self.runtime.clone().status(request)).await?;
+            return Ok(status.info.get("config").and_then(|config| configured_driver(config)).unwrap_or_default());
+        };
         Ok(match response.linux.map(|l| l.cgroup_driver()) {
             Some(pb::CgroupDriver::Systemd) => CgroupDriver::Systemd,
             Some(pb::CgroupDriver::Cgroupfs) | None => CgroupDriver::Cgroupfs,

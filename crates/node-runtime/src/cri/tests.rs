@@ -11,7 +11,7 @@ fn a_grace_period_is_rounded_up() {
     assert_eq!(whole_seconds(Duration::MAX), i64::MAX);
 }
 
-/// A runtime that does not implement `RuntimeConfig` uses cgroupfs.
+/// A runtime that reports neither its driver nor its configuration uses cgroupfs.
 #[tokio::test]
 async fn cgroup_driver_is_read_from_the_runtime() {
     for (reported, driver) in [
@@ -20,12 +20,30 @@ async fn cgroup_driver_is_read_from_the_runtime() {
         (None, CgroupDriver::Cgroupfs),
     ] {
         let (channel, _dir) = serve(move |call| {
+            if call == "/runtime.v1.RuntimeService/Status" {
+                return StubResponse::Message(Vec::new());
+            }
             assert_eq!(call, "/runtime.v1.RuntimeService/RuntimeConfig");
             let Some(driver) = reported else { return StubResponse::Error(Code::Unimplemented) };
             let linux = Some(pb::LinuxRuntimeConfiguration { cgroup_driver: driver.into() });
             StubResponse::Message(pb::RuntimeConfigResponse { linux }.encode_to_vec())
         });
         assert_eq!(CriClient::new(channel).cgroup_driver().await.unwrap(), driver, "{reported:?}");
+    }
+}
+
+#[tokio::test]
+async fn cgroup_driver_of_containerd_1_is_read_from_its_configuration() {
+    for (handler, driver) in [("runc", CgroupDriver::Systemd), ("other", CgroupDriver::Cgroupfs)] {
+        let runtimes = kybern_json::json!({"runc": {"options": {"SystemdCgroup": true}}, "other": {"options": null}});
+        let config = kybern_json::json!({"containerd": {"defaultRuntimeName": handler, "runtimes": runtimes}});
+        let status =
+            pb::StatusResponse { info: [("config".to_owned(), config.to_string())].into(), ..Default::default() };
+        let (channel, _dir) = serve(move |call| match call {
+            "/runtime.v1.RuntimeService/Status" => StubResponse::Message(status.encode_to_vec()),
+            _ => StubResponse::Error(Code::Unimplemented),
+        });
+        assert_eq!(CriClient::new(channel).cgroup_driver().await.unwrap(), driver, "{handler}");
     }
 }
 

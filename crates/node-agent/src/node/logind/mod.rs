@@ -1,22 +1,17 @@
 //! A client for systemd-logind, which announces a shutdown and delays it while a process holds an inhibitor lock.
 
-mod bus;
-mod message;
-
-use bus::{Bus, BusObject, FileDescriptor};
-use message::{MEMBER, Value};
+use crate::dbus::bus::{Bus, BusObject, FileDescriptor};
+use crate::dbus::message::{MEMBER, Value};
+use crate::dbus::{SYSTEMD, SYSTEMD_MANAGER};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The socket of the system bus.
-pub(super) const SOCKET: &str = "/run/dbus/system_bus_socket";
 /// A configuration file for logind. It is under /run, so it only lasts until the next reboot.
 pub(super) const CONFIG_FILE: &str = "/run/systemd/logind.conf.d/kybern.conf";
 
 const LOGIND: BusObject = BusObject { name: "org.freedesktop.login1", path: "/org/freedesktop/login1" };
 const MANAGER_INTERFACE: &str = "org.freedesktop.login1.Manager";
-const SYSTEMD: BusObject = BusObject { name: "org.freedesktop.systemd1", path: "/org/freedesktop/systemd1" };
 const SIGHUP: u32 = 1;
 const SHUTDOWN_MATCH_RULE: &str = "type='signal',sender='org.freedesktop.login1',interface='org.freedesktop.login1.Manager',\
                           member='PrepareForShutdown'";
@@ -92,7 +87,7 @@ async fn extend_inhibit_delay(bus: &mut Bus, config_file: &Path, delay: Duration
     }
     std::fs::write(config_file, text)?;
     let arguments = [Value::text("systemd-logind.service"), Value::text("main"), Value::Number('i', SIGHUP)];
-    bus.call(SYSTEMD, "org.freedesktop.systemd1.Manager", "KillUnit", &arguments).await.map(drop)
+    bus.call(SYSTEMD, SYSTEMD_MANAGER, "KillUnit", &arguments).await.map(drop)
 }
 
 #[cfg(test)]

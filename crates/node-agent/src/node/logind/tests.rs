@@ -1,37 +1,12 @@
 //! Tests the logind client against a fake bus, so that systemd is not needed.
 
-use super::message::{INTERFACE, METHOD_RETURN, Message, REPLY_SERIAL, SIGNAL, UNIX_FDS};
 use super::*;
+use crate::dbus::fake::{accept, read_call};
+use crate::dbus::message::{INTERFACE, METHOD_RETURN, Message, REPLY_SERIAL, SIGNAL, UNIX_FDS};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use std::io::{IoSlice, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
-
-/// Reads a line of the handshake.
-fn read_line(stream: &mut UnixStream) -> String {
-    let mut text = Vec::new();
-    while !text.ends_with(b"\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).unwrap();
-        text.push(byte[0]);
-    }
-    String::from_utf8(text).unwrap()
-}
-
-/// Returns the serial number, method name and first argument of the next call.
-fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, String) {
-    loop {
-        if let Some((call, length)) = Message::decode(received).unwrap() {
-            received.drain(..length);
-            let first_argument = call.first_text().unwrap_or_default();
-            return (call.serial, call.field_text(MEMBER).to_owned(), first_argument);
-        }
-        let mut buffer = [0; 512];
-        let n = stream.read(&mut buffer).unwrap();
-        assert!(n > 0, "the agent disconnected unexpectedly");
-        received.extend(&buffer[..n]);
-    }
-}
 
 fn shutdown_signal(shutting_down: u32) -> Vec<u8> {
     let fields = vec![(INTERFACE, Value::text(MANAGER_INTERFACE)), (MEMBER, Value::text("PrepareForShutdown"))];
@@ -41,17 +16,12 @@ fn shutdown_signal(shutting_down: u32) -> Vec<u8> {
 /// Acts as both the bus and logind for one client. Returns the connection and the calls that the client made. `lock` is
 /// sent as the inhibitor lock.
 fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(String, String)>) {
-    let (mut client, _) = listener.accept().unwrap();
-    let expected_auth = format!("\0AUTH EXTERNAL {}\r\n", hex::encode(nix::unistd::getuid().to_string()));
-    assert_eq!(read_line(&mut client), expected_auth);
-    client.write_all(b"OK 1234deadbeef\r\n").unwrap();
-    assert_eq!(read_line(&mut client), "NEGOTIATE_UNIX_FD\r\n");
-    client.write_all(b"AGREE_UNIX_FD\r\n").unwrap();
-    assert_eq!(read_line(&mut client), "BEGIN\r\n");
+    let mut client = accept(listener);
     let (mut received, mut calls) = (Vec::new(), Vec::new());
     while calls.len() < 4 {
-        let (serial, method, first_argument) = read_call(&mut client, &mut received);
-        let mut fields = vec![(REPLY_SERIAL, Value::Number('u', serial))];
+        let call = read_call(&mut client, &mut received);
+        let (method, first_argument) = (call.field_text(MEMBER).to_owned(), call.first_text().unwrap_or_default());
+        let mut fields = vec![(REPLY_SERIAL, Value::Number('u', call.serial))];
         let descriptor = [lock.as_raw_fd()];
         let mut control_messages = Vec::new();
         if method == "Inhibit" {

@@ -14,7 +14,7 @@ use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
-use crate::cgroup::Cgroups;
+use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
@@ -29,7 +29,7 @@ use kybern_node_runtime::operation_metrics::add_operation_metrics;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -95,9 +95,7 @@ pub struct StatsProvider {
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
     paths: Paths,
-    cgroup_root: String,
-    /// The node's cgroup tree. It is set on first use, because its layout depends on the runtime's cgroup driver.
-    cgroups: OnceLock<Cgroups>,
+    cgroups: Cgroups,
     disk_usage: UsageCache,
     filesystems: FilesystemReader,
     samples: Mutex<HashMap<String, CpuSample>>,
@@ -129,12 +127,18 @@ impl StatsProvider {
             runtime,
             clock,
             paths,
-            cgroup_root: cgroup_root.into(),
-            cgroups: OnceLock::new(),
+            cgroups: Cgroups::new(cgroup_root),
             disk_usage: UsageCache::default(),
             filesystems: FilesystemReader::default(),
             samples: Mutex::default(),
         }
+    }
+
+    /// Returns the same provider for a node whose runtime has this cgroup driver.
+    #[must_use]
+    pub fn with_cgroup_driver(mut self, driver: CgroupDriver) -> Self {
+        self.cgroups = self.cgroups.with_driver(driver);
+        self
     }
 
     /// Returns the part of `/stats/summary` that evictions need: CPU, memory, the node's file system and the

@@ -48,11 +48,9 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime does not respond.
     pub async fn cpu_and_memory_summary(&self) -> Result<Value> {
-        let (running, cgroups) =
-            tokio::join!(self.running_containers(SHORT_SUMMARY_TIMEOUT), self.node_cgroups(SHORT_SUMMARY_TIMEOUT));
-        let (running, cgroups) = (running?, cgroups?);
+        let running = self.running_containers(SHORT_SUMMARY_TIMEOUT).await?;
         let mut summary = self.summarize(&running.containers, Scope::CpuAndMemory).await?;
-        self.add_cgroup_usage(&mut summary["node"], cgroups).await?;
+        self.add_cgroup_usage(&mut summary["node"], self.cgroups.clone()).await?;
         Ok(summary)
     }
 
@@ -62,13 +60,9 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime reports no usage for any container.
     pub async fn full_summary(&self, pods: Vec<Object>) -> Result<Value> {
-        let (running, cgroups, sandboxes, image_fs) = tokio::join!(
-            self.running_containers(SCRAPE_TIMEOUT),
-            self.node_cgroups(SCRAPE_TIMEOUT),
-            read_sandboxes(&*self.runtime),
-            self.read_image_fs()
-        );
-        let (running, cgroups) = (running?, cgroups?);
+        let (running, sandboxes, image_fs) =
+            tokio::join!(self.running_containers(SCRAPE_TIMEOUT), read_sandboxes(&*self.runtime), self.read_image_fs());
+        let (running, cgroups) = (running?, self.cgroups.clone());
         let mut summary = self.summarize(&running.containers, Scope::WithDisk).await?;
         let sandboxes =
             sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes")).unwrap_or_default();
@@ -117,14 +111,6 @@ impl StatsProvider {
             stats[field] = amount.as_ref().map_or(0, |amount| amount.value).into();
         }
         Some(stats)
-    }
-
-    async fn node_cgroups(&self, limit: Duration) -> Result<Cgroups> {
-        if let Some(cgroups) = self.cgroups.get() {
-            return Ok(cgroups.clone());
-        }
-        let driver = call_within(limit, "RuntimeConfig", self.runtime.cgroup_driver()).await?;
-        Ok(self.cgroups.get_or_init(|| Cgroups::new(&self.cgroup_root).with_driver(driver)).clone())
     }
 
     /// Adds the system containers to the node's entry, and the memory statistics that only the root cgroup has.
@@ -285,8 +271,8 @@ mod tests {
             write(&mount.join(file), content);
         }
         let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
-        let stats = StatsProvider::new("n1", fake, clock, Paths::new(dir, dir), "/test");
-        stats.cgroups.set(Cgroups::with_mount(&mount, "/test")).unwrap();
+        let mut stats = StatsProvider::new("n1", fake, clock, Paths::new(dir, dir), "/test");
+        stats.cgroups = Cgroups::with_mount(&mount, "/test");
         stats
     }
 

@@ -19,9 +19,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination of a call.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BusObject {
-    pub(super) name: &'static str,
-    pub(super) path: &'static str,
+pub(crate) struct BusObject {
+    pub(crate) name: &'static str,
+    pub(crate) path: &'static str,
 }
 
 /// The destination for calls to the bus itself.
@@ -29,7 +29,7 @@ const BUS: BusObject = BusObject { name: "org.freedesktop.DBus", path: "/org/fre
 
 /// A file descriptor received over the bus. It is closed on drop.
 #[derive(Debug)]
-pub(super) struct FileDescriptor(RawFd);
+pub(crate) struct FileDescriptor(RawFd);
 
 impl Drop for FileDescriptor {
     fn drop(&mut self) {
@@ -41,7 +41,7 @@ impl Drop for FileDescriptor {
 
 /// A connection to the system bus.
 #[derive(Debug)]
-pub(super) struct Bus {
+pub(crate) struct Bus {
     stream: UnixStream,
     serial: u32,
     read_buffer: Vec<u8>,
@@ -51,7 +51,7 @@ pub(super) struct Bus {
 
 impl Bus {
     /// Connects and authenticates as this process's user.
-    pub(super) async fn connect(socket: &Path) -> io::Result<Self> {
+    pub(crate) async fn connect(socket: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(socket).await?;
         let mut bus =
             Self { stream, serial: 0, read_buffer: Vec::new(), descriptors: VecDeque::new(), signals: VecDeque::new() };
@@ -65,7 +65,7 @@ impl Bus {
     }
 
     /// Subscribes to the signals that match `rule`.
-    pub(super) async fn add_match(&mut self, rule: &str) -> io::Result<()> {
+    pub(crate) async fn add_match(&mut self, rule: &str) -> io::Result<()> {
         self.call(BUS, "org.freedesktop.DBus", "AddMatch", &[Value::text(rule)]).await.map(drop)
     }
 
@@ -87,7 +87,7 @@ impl Bus {
     }
 
     /// Calls a method. Returns the reply and the first file descriptor attached to it, if any.
-    pub(super) async fn call(
+    pub(crate) async fn call(
         &mut self,
         object: BusObject,
         interface: &str,
@@ -113,7 +113,7 @@ impl Bus {
     }
 
     /// Waits for the next signal.
-    pub(super) async fn next_signal(&mut self) -> io::Result<Message> {
+    pub(crate) async fn next_signal(&mut self) -> io::Result<Message> {
         loop {
             if let Some(signal) = self.signals.pop_front() {
                 return Ok(signal);

@@ -1,23 +1,22 @@
-//! The D-Bus wire format for the values that logind uses: strings and numbers (D-Bus specification, "Message
-//! Protocol").
+//! The D-Bus wire format for the values that systemd and logind use (D-Bus specification, "Message Protocol").
 
 use std::io;
 
 /// Message types.
-pub(super) const METHOD_CALL: u8 = 1;
-pub(super) const METHOD_RETURN: u8 = 2;
-pub(super) const ERROR: u8 = 3;
-pub(super) const SIGNAL: u8 = 4;
+pub(crate) const METHOD_CALL: u8 = 1;
+pub(crate) const METHOD_RETURN: u8 = 2;
+pub(crate) const ERROR: u8 = 3;
+pub(crate) const SIGNAL: u8 = 4;
 
 /// Codes of the header fields.
-pub(super) const PATH: u8 = 1;
-pub(super) const INTERFACE: u8 = 2;
-pub(super) const MEMBER: u8 = 3;
-pub(super) const ERROR_NAME: u8 = 4;
-pub(super) const REPLY_SERIAL: u8 = 5;
-pub(super) const DESTINATION: u8 = 6;
+pub(crate) const PATH: u8 = 1;
+pub(crate) const INTERFACE: u8 = 2;
+pub(crate) const MEMBER: u8 = 3;
+pub(crate) const ERROR_NAME: u8 = 4;
+pub(crate) const REPLY_SERIAL: u8 = 5;
+pub(crate) const DESTINATION: u8 = 6;
 const SIGNATURE: u8 = 8;
-pub(super) const UNIX_FDS: u8 = 9;
+pub(crate) const UNIX_FDS: u8 = 9;
 
 /// The length of the fixed part of the header, which precedes the header fields.
 const FIXED_HEADER_LEN: usize = 16;
@@ -26,20 +25,26 @@ const MAX_MESSAGE_LEN: usize = 1 << 20;
 
 /// A value in a header or body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// A string (`s`), object path (`o`) or signature (`g`). The `char` is that D-Bus type code.
     Text(char, String),
     /// A number (`u`, `i`) or boolean (`b`). The `char` is that D-Bus type code.
     Number(char, u32),
+    /// The properties of a systemd unit (`a(sv)`), each with its name and a 64-bit value (`t`).
+    Properties(Vec<(&'static str, u64)>),
+    /// An empty array of structs. The text is the array's signature.
+    NoStructs(&'static str),
 }
 
 impl Value {
-    pub(super) fn text(text: &str) -> Self {
+    pub(crate) fn text(text: &str) -> Self {
         Self::Text('s', text.to_owned())
     }
-    fn kind(&self) -> char {
+    fn signature(&self) -> String {
         match self {
-            Self::Text(kind, _) | Self::Number(kind, _) => *kind,
+            Self::Text(kind, _) | Self::Number(kind, _) => kind.to_string(),
+            Self::Properties(_) => "a(sv)".to_owned(),
+            Self::NoStructs(signature) => (*signature).to_owned(),
         }
     }
     fn write(&self, out: &mut Vec<u8>) {
@@ -55,19 +60,31 @@ impl Value {
                 out.push(0);
             }
             Self::Number(_, n) => write_u32(out, *n),
+            Self::Properties(properties) => {
+                let mut structs = Vec::new();
+                for (name, value) in properties {
+                    Self::text(name).write(&mut structs);
+                    Self::Text('g', "t".to_owned()).write(&mut structs);
+                    // This also aligns the next struct.
+                    pad(&mut structs, 8);
+                    structs.extend(value.to_ne_bytes());
+                }
+                write_structs(out, &structs);
+            }
+            Self::NoStructs(_) => write_structs(out, &[]),
         }
     }
 }
 
 /// A D-Bus message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Message {
-    pub(super) kind: u8,
-    pub(super) serial: u32,
+pub(crate) struct Message {
+    pub(crate) kind: u8,
+    pub(crate) serial: u32,
     /// The header fields by code. The body's signature is added by [`Self::encode`].
-    pub(super) fields: Vec<(u8, Value)>,
+    pub(crate) fields: Vec<(u8, Value)>,
     /// The encoded body.
-    pub(super) body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 fn pad(out: &mut Vec<u8>, alignment: usize) {
@@ -79,43 +96,51 @@ fn write_u32(out: &mut Vec<u8>, n: u32) {
     out.extend(n.to_ne_bytes());
 }
 
+/// Writes an array of encoded structs. Its length does not include the padding before the first struct.
+fn write_structs(out: &mut Vec<u8>, structs: &[u8]) {
+    write_u32(out, u32::try_from(structs.len()).unwrap_or(u32::MAX));
+    pad(out, 8);
+    out.extend(structs);
+}
+
 impl Message {
-    pub(super) fn field(&self, code: u8) -> Option<&Value> {
+    pub(crate) fn field(&self, code: u8) -> Option<&Value> {
         self.fields.iter().find(|(c, _)| *c == code).map(|(_, v)| v)
     }
-    pub(super) fn field_text(&self, code: u8) -> &str {
+    pub(crate) fn field_text(&self, code: u8) -> &str {
         match self.field(code) {
             Some(Value::Text(_, text)) => text,
             _ => "",
         }
     }
-    pub(super) fn field_number(&self, code: u8) -> u32 {
+    pub(crate) fn field_number(&self, code: u8) -> u32 {
         match self.field(code) {
             Some(Value::Number(_, n)) => *n,
             _ => 0,
         }
     }
     /// Reads the first value in the body as a string. Its type is not checked.
-    pub(super) fn first_text(&self) -> Option<String> {
+    pub(crate) fn first_text(&self) -> Option<String> {
         Reader { bytes: &self.body, offset: 0 }.text().ok()
     }
     /// Reads the first value in the body as a number, which is also how a boolean is encoded. Its type is not checked.
-    pub(super) fn first_number(&self) -> Option<u32> {
+    pub(crate) fn first_number(&self) -> Option<u32> {
         Reader { bytes: &self.body, offset: 0 }.number().ok()
     }
 
     /// Encodes the message with these values as its body.
-    pub(super) fn encode(&self, values: &[Value]) -> Vec<u8> {
+    pub(crate) fn encode(&self, values: &[Value]) -> Vec<u8> {
         let mut body = Vec::new();
         values.iter().for_each(|v| v.write(&mut body));
         let mut fields = self.fields.clone();
         if !values.is_empty() {
-            fields.push((SIGNATURE, Value::Text('g', values.iter().map(Value::kind).collect())));
+            fields.push((SIGNATURE, Value::Text('g', values.iter().map(Value::signature).collect())));
         }
         let mut header = Vec::new();
         for (code, value) in fields {
             pad(&mut header, 8);
-            header.extend([code, 1, value.kind() as u8, 0]); // The value's signature: length, type code, NUL.
+            header.push(code);
+            Value::Text('g', value.signature()).write(&mut header);
             value.write(&mut header);
         }
         let byte_order = if cfg!(target_endian = "big") { b'B' } else { b'l' };
@@ -130,7 +155,7 @@ impl Message {
     }
 
     /// Decodes the first message in `bytes`, and returns it with its length. None if the message is incomplete.
-    pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
         let mut reader = Reader { bytes, offset: 4 }; // Skips the byte order, type, flags and version.
         let (Ok(body_len), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
             return Ok(None);
@@ -246,5 +271,19 @@ mod tests {
         let mut unknown_type = encoded;
         unknown_type[18] = b'x'; // The type code of the first header field.
         assert!(Message::decode(&unknown_type).is_err());
+    }
+
+    #[cfg(target_endian = "little")]
+    #[test]
+    fn structs_and_their_values_are_aligned() {
+        let properties = Value::Properties(vec![("CPUWeight", 79), ("TasksMax", 5)]);
+        let values = [Value::text("a.slice"), Value::text("replace"), properties, Value::NoStructs("a(sa(sv))")];
+        let (message, _) = Message::decode(&Message::default().encode(&values)).unwrap().unwrap();
+        assert_eq!(message.field_text(SIGNATURE), "ssa(sv)a(sa(sv))");
+        let expected = b"\x07\0\0\0a.slice\0\x07\0\0\0replace\0\x38\0\0\0\0\0\0\0\
+            \x09\0\0\0CPUWeight\0\x01t\0\0\0\0\0\0\0\0\x4f\0\0\0\0\0\0\0\
+            \x08\0\0\0TasksMax\0\x01t\0\x05\0\0\0\0\0\0\0\
+            \0\0\0\0\0\0\0\0";
+        assert_eq!(message.body, expected);
     }
 }
