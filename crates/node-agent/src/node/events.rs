@@ -60,7 +60,8 @@ pub async fn record_node_events(nodes: Arc<Informer>, name: String, events: Even
             events.normal(&subject, "Starting", "Starting kubelet.".into());
         }
         let state = NodeState::from_node(&node);
-        for reason in last_state.unwrap_or_default().event_reasons(state) {
+        // The node's first state is no change: it may be from before a restart of the agent.
+        for reason in last_state.unwrap_or(state).event_reasons(state) {
             events.normal(&subject, reason, format!("Node {name} status is now: {reason}"));
         }
         last_state = Some(state);

@@ -115,7 +115,10 @@ impl Housekeeper {
         }
         state.pressure_history.record(&shortages, now);
         let active_pressures = state.pressure_history.active_pressures(now);
-        self.pressures.send_if_modified(|p| std::mem::replace(p, active_pressures.clone()) != active_pressures);
+        // The first result is always published, because the node's status may be waiting for it.
+        let is_first = state.run_count == 0;
+        self.pressures
+            .send_if_modified(|p| std::mem::replace(p, active_pressures.clone()) != active_pressures || is_first);
         log_failure("enforce ephemeral storage limits", self.enforce_disk_limits().await);
         if let Some(shortage) = shortages.first() {
             log_failure("evict a pod", self.evict_pod(shortage).await);
@@ -567,7 +570,9 @@ mod tests {
         let reserved = BTreeMap::from([("memory".to_owned(), "1Mi".parse().unwrap())]);
         housekeeper.allocatable = NodeAllocatable::new(&capacity, &reserved);
         housekeeper.cgroups = Cgroups::with_mount(mount.path(), "n1");
+        let pressures = housekeeper.pressures.subscribe();
         housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert!(pressures.has_changed().unwrap(), "the first result is published");
         assert_eq!(housekeeper.cgroups.memory_limit("/n1/kubepods"), Some(1 << 20));
         assert!(housekeeper.pressures.borrow().is_empty());
         std::fs::write(mount.path().join("n1/kubepods/memory.current"), "1048000").unwrap();

@@ -3,6 +3,7 @@
 use super::capacity::Capacity;
 use super::conditions::{NodeHealth, conditions};
 use super::pressure::Pressure;
+use super::stats::MemInfo;
 use crate::config::Config;
 use crate::devices::inventory::DeviceCounts;
 use crate::error::{Error, Result};
@@ -38,6 +39,10 @@ const MIN_NETWORK_WAIT: Duration = Duration::from_millis(10);
 /// The checks for the pod network stop once their delay exceeds this value. If the runtime takes longer, the next
 /// regular status update picks up the change.
 const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
+/// How long a restarted agent keeps the node's earlier status while its components start.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+/// The file with an ID that the kernel chooses at each boot.
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 /// The Kubernetes version that the agent implements.
 const KUBELET_VERSION: &str = "v1.36.0";
 
@@ -152,6 +157,8 @@ impl NodeStatusUpdater {
     /// Keeps the status up to date until cancelled. It is written immediately when the network's state or the images
     /// change, within seconds when the runtime's state changes, and otherwise every five minutes.
     pub async fn run(mut self, cancel: CancellationToken) {
+        // After the timeout, the status reports what has not started.
+        cancel.run_until_cancelled(tokio::time::timeout(RESTART_TIMEOUT, self.wait_after_restart())).await;
         let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
         loop {
             let health = self.health().await;
@@ -183,6 +190,30 @@ impl NodeStatusUpdater {
                     last_write = None;
                 }
             }
+        }
+    }
+
+    /// If the agent has restarted but the machine has not, waits until the pod network and the pressure conditions are
+    /// known again. The pods have kept running, so the node's conditions must not change in the meantime.
+    async fn wait_after_restart(&mut self) {
+        let Ok(object) = self.writer.transport().get(&nodes_resource(), "", &self.config.name).await else { return };
+        let node: Value = object.tree().unwrap_or_default();
+        let boot_id = std::fs::read_to_string(BOOT_ID_FILE).unwrap_or_default();
+        if kybern_api::tree::text(&node, "status.nodeInfo.bootID") != boot_id.trim() {
+            return;
+        }
+        let is_true = |condition_type: &str| {
+            let conditions = kybern_api::tree::list(&node, "status.conditions");
+            conditions.iter().any(|c| c["type"] == condition_type && c["status"] == "True")
+        };
+        let was_ready = is_true("Ready");
+        let had_pressure = [Pressure::Memory, Pressure::Disk, Pressure::Pids].into_iter().any(|p| is_true(p.as_str()));
+        // The waits only fail when the agent is stopping.
+        if was_ready {
+            self.network_ready.wait_for(|is_ready| *is_ready).await.ok();
+        }
+        if had_pressure {
+            self.pressures.changed().await.ok();
         }
     }
 
@@ -274,7 +305,7 @@ impl NodeStatusUpdater {
         new["runtimeHandlers"] = runtime_handlers(&self.features);
         new["features"] = json!({ "supplementalGroupsPolicy": self.features.supplemental_groups_policy });
         new["declaredFeatures"] = self.declared_features().into();
-        new["nodeInfo"] = node_info(&version);
+        new["nodeInfo"] = node_info(&version, MemInfo::read().swap);
         new["conditions"] = conditions(&old, health, self.clock.now());
         let Some(diff) = create_merge_patch(&old, &new) else { return Ok(()) };
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
@@ -376,23 +407,27 @@ fn system_uuid(read: impl Fn(&str) -> String) -> String {
     ids.find(|id| !id.is_empty()).unwrap_or_default()
 }
 
-fn node_info(runtime_version: &str) -> Value {
+fn node_info(runtime_version: &str, swap_bytes: i64) -> Value {
     let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default().trim().to_owned();
     let os_release = read("/etc/os-release");
     let pretty_name =
         os_release.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).map(|v| v.trim_matches('"').to_owned());
-    json!({
+    let mut info = json!({
         "architecture": arch(),
         "operatingSystem": "linux",
         "osImage": pretty_name.unwrap_or_else(|| "Linux".into()),
         "kernelVersion": read("/proc/sys/kernel/osrelease"),
         "machineID": read("/etc/machine-id"),
         "systemUUID": system_uuid(read),
-        "bootID": read("/proc/sys/kernel/random/boot_id"),
+        "bootID": read(BOOT_ID_FILE),
         "containerRuntimeVersion": runtime_version,
         "kubeletVersion": KUBELET_VERSION,
         "kubeProxyVersion": "",
-    })
+    });
+    if swap_bytes > 0 {
+        info["swap"] = json!({ "capacity": swap_bytes });
+    }
+    info
 }
 
 #[cfg(test)]
@@ -554,5 +589,44 @@ mod tests {
             message.contains("no link has the node's address 192.0.2.1") && message.contains("--node-ip"),
             "{message}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restarted_agent_keeps_the_conditions_until_its_components_have_started() {
+        for (has_rebooted, network_starts) in [(false, true), (false, false), (true, true)] {
+            let (api, nodes) = (MemoryApi::default(), nodes_resource());
+            let mut updater = updater(&api, Arc::default());
+            updater.register().await;
+            let health = NodeHealth { network_ready: true, pressures: vec![Pressure::Disk], ..NodeHealth::default() };
+            updater.write_status(&health).await.unwrap();
+            if has_rebooted {
+                let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "status" };
+                let patch = json!({"status": {"nodeInfo": {"bootID": "earlier"}}});
+                updater.writer.patch(path, MERGE_PATCH, &patch).await.unwrap();
+            }
+            let is_true = |condition_type: &str| {
+                let node = api.tree(&nodes, "", "n1").unwrap();
+                let conditions = node["status"]["conditions"].as_array().unwrap();
+                conditions.iter().any(|c| c["type"] == condition_type && c["status"] == "True")
+            };
+            let (network, pressures) = (watch::Sender::new(false), watch::Sender::new(Vec::new()));
+            (updater.network_ready, updater.pressures) = (network.subscribe(), pressures.subscribe());
+            let task = tokio::spawn(updater.run(CancellationToken::new()));
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            assert_eq!(is_true("Ready"), !has_rebooted);
+            network.send_replace(network_starts);
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            assert_eq!(is_true("DiskPressure"), !has_rebooted);
+            pressures.send_replace(Vec::new());
+            tokio::time::sleep(RESTART_TIMEOUT).await;
+            assert_eq!((is_true("Ready"), is_true("DiskPressure")), (network_starts, false));
+            task.abort();
+        }
+    }
+
+    #[test]
+    fn swap_is_reported_if_the_machine_has_any() {
+        assert_eq!(node_info("", 4096)["swap"], json!({"capacity": 4096}));
+        assert!(node_info("", 0).get("swap").is_none());
     }
 }

@@ -404,6 +404,8 @@ pub(super) struct MemInfo {
     pub(super) total: i64,
     pub(super) free: i64,
     pub(super) available: i64,
+    /// The size of the swap space.
+    pub(super) swap: i64,
 }
 
 impl MemInfo {
@@ -415,8 +417,9 @@ impl MemInfo {
             let line = meminfo.lines().find_map(|l| l.strip_prefix(name));
             line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
         };
-        let [total, free, available] = ["MemTotal:", "MemFree:", "MemAvailable:"].map(|n| kib(n) * 1024);
-        Self { total, free, available }
+        let [total, free, available, swap] =
+            ["MemTotal:", "MemFree:", "MemAvailable:", "SwapTotal:"].map(|n| kib(n) * 1024);
+        Self { total, free, available, swap }
     }
 }
 
@@ -448,8 +451,8 @@ mod tests {
         let stat =
             "cpu  100 0 100 700 100 0 0 0 0 0\ncpu0 50 0 50 350 50 0 0 0 0 0\ncpu1 50 0 50 350 50 0 0 0 0 0\nintr 1\n";
         assert_eq!(cpu_time(stat), (2_000_000_000, 5_000_000_000));
-        let memory = MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\n");
-        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048 });
+        let memory = MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\nSwapTotal: 8 kB\n");
+        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048, swap: 8192 });
     }
 
     #[tokio::test(start_paused = true)]
