@@ -398,6 +398,25 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     assert_eq!(node.count_calls("RunPodSandbox"), 2);
 }
 
+/// The restore of a snapshot brings back a pod without its `deletionTimestamp`.
+#[tokio::test(start_paused = true)]
+async fn a_pod_whose_deletion_is_undone_runs_again() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || node.status()["phase"] == "Running").await;
+    let snapshot = json!({"metadata": {"deletionTimestamp": null}, "status": node.status()});
+    node.runtime.state.lock().failing_calls.insert("StopPodSandbox", "busy".into());
+    node.delete_pod().await;
+    wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
+    node.writer.patch(node.path("p", ""), MERGE_PATCH, &snapshot).await.unwrap();
+    // Give the agent time to see the restored pod.
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    node.runtime.state.lock().failing_calls.clear();
+    wait_until("the pod runs again", || !node.running_containers(&uid).is_empty()).await;
+    assert_eq!(node.count_calls("RunPodSandbox"), 2);
+}
+
 /// The old and the new pod use the same host port.
 #[tokio::test(start_paused = true)]
 async fn a_changed_static_pod_starts_after_the_old_one_is_gone() {

@@ -236,6 +236,9 @@ impl PodWorker {
         let mut vanished = false;
         loop {
             let current = pod_watch.borrow_and_update().clone();
+            // The restore of a snapshot can undo a deletion. The pod then counts as removed and created again.
+            let is_restored = last_known.is_some() && is_deleted(&last_known) && !is_deleted(&current);
+            let current = current.filter(|_| !is_restored);
             // If the pod reappears, it gets a new worker once this one has removed it.
             vanished |= current.is_none();
             last_known = current.or(last_known);
