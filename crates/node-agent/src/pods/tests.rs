@@ -274,6 +274,8 @@ async fn a_sandbox_is_replaced_when_the_node_gets_another_pod_cidr() {
     // The fake runtime gives the new sandbox the old address without a record, as another CNI plugin would.
     tokio::time::sleep(RELIST_INTERVAL * 2).await;
     assert_eq!((node.count_calls("RunPodSandbox"), node.events("SandboxChanged").len()), (2, 1));
+    let last_state = node.status()["containerStatuses"][0]["lastState"].clone();
+    assert_eq!(last_state["terminated"]["containerID"], json!(format!("fake://{}", old_containers[0])));
 }
 
 /// Each restart adds an entry to `notifiers`. A container may keep restarting for months, so old entries must be

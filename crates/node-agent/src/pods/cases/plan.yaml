@@ -65,14 +65,14 @@
   now: 2026-01-01T00:00:00Z
   expect: [stop sandbox s0, create sandbox 1]
 
-- name: restart counts continue in a new sandbox, and the old one is removed
+- name: restart counts continue in a new sandbox, and the old one is kept for the previous log
   pod: *one
   observed:
     sandbox: {id: s1, ready: true, attempt: 1}
     old_sandboxes: [s0]
     containers: [{id: a0, name: a, sandbox: s0, state: exited}]
   now: 2026-01-01T00:00:00Z
-  expect: [remove sandbox s0, start a attempt 1 step 0]
+  expect: [start a attempt 1 step 0]
 
 - name: a container that will not restart does not run in a new sandbox, and the old sandbox is kept
   pod: &half {metadata: {name: p}, spec: {containers: [{name: a}, {name: b}], restartPolicy: OnFailure}}
@@ -83,17 +83,19 @@
   now: 2026-01-01T00:00:00Z
   expect: [start b attempt 1 step 0]
 
-- name: an old sandbox is removed if all its containers will restart
+- name: an old sandbox is removed once it has none of the latest two instances of a container
   pod: *half
   observed:
-    sandbox: {id: s2, ready: true, attempt: 2}
-    old_sandboxes: [s0, s1]
+    sandbox: {id: s3, ready: true, attempt: 3}
+    old_sandboxes: [s0, s1, s2]
     containers:
       - {id: a0, name: a, sandbox: s0, state: exited}
+      - {id: b3, name: b, attempt: 3, sandbox: s3, state: running}
+      - {id: b2, name: b, attempt: 2, sandbox: s2, state: exited, exit_code: 255}
       - {id: b1, name: b, attempt: 1, sandbox: s1, state: exited, exit_code: 255}
       - {id: b0, name: b, attempt: 0, sandbox: s0, state: exited, exit_code: 255}
   now: 2026-01-01T00:00:00Z
-  expect: [remove sandbox s1, start b attempt 2 step 0]
+  expect: [remove sandbox s1, remove b0]
 
 - name: init containers run again in a new sandbox if a main container still has to run
   pod: {metadata: {name: p}, spec: {initContainers: [{name: i}], containers: [{name: a}, {name: b}], restartPolicy: OnFailure}}

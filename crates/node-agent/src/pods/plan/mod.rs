@@ -319,16 +319,10 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, p
     // Exited init containers may already have been removed. If a main container exists, the init containers must have
     // finished.
     let initialized = spec.containers.iter().any(|container| latest_in_sandbox(&container.name).is_some());
-    // A main container that finished before its sandbox died must not run again. The old sandbox is kept, because the
-    // exited container in it is the only record that the container finished.
+    // A main container that finished before its sandbox died must not run again.
     let finished_instance = |container: &core::Container| {
         final_instance(input, container, ContainerType::Main).map(|(instance, _)| instance)
     };
-    let is_needed =
-        |old: &str| spec.containers.iter().filter_map(finished_instance).any(|container| container.sandbox == old);
-    for old in input.observed.old_sandboxes.iter().filter(|old| !is_needed(old) && !input.is_removal_deferred(old)) {
-        plan.actions.push(Action::RemoveSandbox(old.clone()));
-    }
     plan_garbage_collection(input, sandbox, plan);
     for container in
         spec::ephemeral_containers(spec).filter(|container| input.observed.latest(&container.name).is_none())
@@ -472,16 +466,27 @@ pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
 }
 
 /// Removes all but the latest two instances of each container. The older of the two is kept for `kubectl logs
-/// --previous`.
+/// --previous` and `lastState`. An old sandbox is removed once it holds none of these instances.
 fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, plan: &mut PodActions) {
     let mut instance_counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for c in input.observed.containers.iter().filter(|c| c.sandbox == sandbox) {
+    let (mut needed_sandboxes, mut surplus) = (BTreeSet::from([sandbox]), Vec::new());
+    for c in &input.observed.containers {
         let count = instance_counts.entry(&c.name).or_default();
         *count += 1;
-        if *count > 2 && c.state != RuntimeState::Running && !input.is_removal_deferred(&c.id) {
-            plan.actions.push(Action::RemoveContainer(c.id.clone()));
+        if *count <= 2 {
+            needed_sandboxes.insert(c.sandbox.as_str());
+        } else if c.state != RuntimeState::Running && !input.is_removal_deferred(&c.id) {
+            surplus.push(c);
         }
     }
+    for old in &input.observed.old_sandboxes {
+        if !needed_sandboxes.contains(old.as_str()) && !input.is_removal_deferred(old) {
+            plan.actions.push(Action::RemoveSandbox(old.clone()));
+        }
+    }
+    // The others are removed with their sandboxes.
+    surplus.retain(|c| needed_sandboxes.contains(c.sandbox.as_str()));
+    plan.actions.extend(surplus.into_iter().map(|c| Action::RemoveContainer(c.id.clone())));
 }
 
 #[cfg(test)]
