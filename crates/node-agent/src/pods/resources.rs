@@ -14,6 +14,8 @@ use std::str::FromStr;
 const OOM_GUARANTEED: i64 = -997;
 /// The oom_score_adj of containers in best-effort pods. They are killed first.
 const OOM_BEST_EFFORT: i64 = 1000;
+/// The PriorityClass of pods that the node needs, such as CSI drivers. They get the score of guaranteed pods.
+const NODE_CRITICAL_CLASS: &str = "system-node-critical";
 
 /// Returns a container's limit for the resource called `name`.
 pub fn limit(container: &Container, name: &str) -> Option<Quantity> {
@@ -156,7 +158,7 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
         memory_limit_in_bytes: memory,
         memory_swap_limit_in_bytes: if node.memory_control.swap == SwapControl::WithMemory { memory } else { 0 },
         unified: supported_files.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
-        oom_score_adj: oom_score_adj(container, qos_class(pod), node.memory),
+        oom_score_adj: oom_score_adj(pod, container, node.memory),
         hugepage_limits: huge_pages.collect(),
         ..Default::default()
     }
@@ -164,17 +166,34 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
 
 /// Returns a container's `oom_score_adj`. The more of the node's memory a burstable container requests, the lower its
 /// score.
-fn oom_score_adj(container: &Container, qos: QosClass, node_memory: i64) -> i64 {
-    match qos {
+fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
+    let Some(spec) = &pod.spec else { return OOM_BEST_EFFORT };
+    match qos_class(pod) {
+        _ if spec.priority_class_name.as_deref() == Some(NODE_CRITICAL_CLASS) => OOM_GUARANTEED,
         QosClass::Guaranteed => OOM_GUARANTEED,
         QosClass::BestEffort => OOM_BEST_EFFORT,
         QosClass::Burstable => {
-            let requested = request(container, "memory").map_or(0, Quantity::value);
-            let requested_per_mille = i128::from(requested) * 1000 / i128::from(node_memory.max(1));
+            let requested_per_mille = i128::from(oom_request(spec, container)) * 1000 / i128::from(node_memory.max(1));
             (1000 - i64::try_from(requested_per_mille).unwrap_or(1000))
                 .clamp(1000 + OOM_GUARANTEED, OOM_BEST_EFFORT - 1)
         }
     }
+}
+
+/// Returns the bytes of memory that count as a container's request for its OOM score. A sidecar counts at least as much
+/// as the smallest main container, so that it is not killed first. The part of a pod-level request that no container
+/// requests is shared equally.
+fn oom_request(spec: &PodSpec, container: &Container) -> i64 {
+    let memory = |c: &Container| request(c, "memory").unwrap_or(Quantity::ZERO);
+    let mut own = memory(container).value();
+    if spec::sidecar_names(spec).contains(&container.name.as_str()) {
+        own = own.max(spec.containers.iter().map(|c| memory(c).value()).min().unwrap_or(0));
+    }
+    let pod_level = spec.resources.as_ref().and_then(|r| r.requests.as_ref()?.get("memory"));
+    let pod_level = pod_level.and_then(|q| Quantity::from_str(&q.0).ok()).map_or(0, Quantity::value);
+    let claimed = peak_amount(spec, |c| Some(memory(c))).map_or(0, Quantity::value);
+    let count = i64::try_from(spec::non_ephemeral_containers(spec).count()).unwrap_or(i64::MAX);
+    own.saturating_add(pod_level.saturating_sub(claimed).max(0) / count.max(1))
 }
 
 #[cfg(test)]
@@ -285,11 +304,23 @@ mod tests {
 
     #[test]
     fn oom_scores_follow_requests() {
-        let burstable = pod(json!([{"name": "a", "resources": {"requests": {"memory": "1Gi"}}}]));
-        let container = &burstable.spec.unwrap().containers[0];
-        assert_eq!(oom_score_adj(container, QosClass::Burstable, 4 << 30), 750);
-        assert_eq!(oom_score_adj(container, QosClass::Burstable, 1 << 30), 3);
-        assert_eq!(oom_score_adj(container, QosClass::Guaranteed, 1 << 30), -997);
+        let requests = |memory: &str| json!({"requests": {"memory": memory}});
+        let (plain, large) = (json!({"name": "p"}), json!({"name": "l", "resources": requests("1Gi")}));
+        let guaranteed = json!({"name": "g", "resources": {"limits": {"cpu": "1", "memory": "1Mi"}}});
+        let sidecar = json!({"name": "s", "restartPolicy": "Always"});
+        for (spec, expected) in [
+            (json!({"containers": [large, plain]}), vec![750, 999]),
+            (json!({"containers": [{"name": "a", "resources": requests("4Gi")}]}), vec![3]),
+            (json!({"containers": [guaranteed]}), vec![-997]),
+            (json!({"containers": [plain], "priorityClassName": "system-cluster-critical"}), vec![1000]),
+            (json!({"containers": [plain], "priorityClassName": "system-node-critical"}), vec![-997]),
+            (json!({"containers": [large], "initContainers": [plain, sidecar]}), vec![750, 999, 750]),
+            (json!({"containers": [large, plain], "resources": requests("3Gi")}), vec![500, 750]),
+        ] {
+            let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            let scores: Vec<i64> = containers(&pod).map(|c| oom_score_adj(&pod, c, 4 << 30)).collect();
+            assert_eq!(scores, expected, "{spec}");
+        }
     }
 
     #[test]
