@@ -2,7 +2,7 @@
 
 use super::admitted_pods::{self, PodRequests, ResourceList};
 use super::status::Termination;
-use super::{resources, spec};
+use super::{resources, security, spec};
 use crate::node::pressure::{self, Pressure};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use kybern_api::placement::{NO_EXECUTE, find_untolerated_taint, matches_node_affinity};
@@ -83,7 +83,7 @@ pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termin
     if let Some(message) = forbidden_sysctl(spec, features) {
         return reject("SysctlForbidden", message);
     }
-    if !features.apparmor && requests_apparmor(spec) {
+    if !features.apparmor && requests_apparmor(pod, spec) {
         return reject("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host".into());
     }
     let context = spec.security_context.as_ref();
@@ -199,10 +199,10 @@ fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String
     None
 }
 
-fn requests_apparmor(spec: &PodSpec) -> bool {
-    let pod_level = spec.security_context.iter().filter_map(|c| c.app_armor_profile.as_ref());
-    let containers = spec::non_ephemeral_containers(spec)
-        .filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
+fn requests_apparmor(pod: &Pod, spec: &PodSpec) -> bool {
+    let pod_level = spec.security_context.iter().filter_map(|c| c.app_armor_profile.clone());
+    let containers =
+        spec::non_ephemeral_containers(spec).filter_map(|(c, _)| security::effective_apparmor_profile(pod, c));
     pod_level.chain(containers).any(|profile| profile.type_ != "Unconfined")
 }
 

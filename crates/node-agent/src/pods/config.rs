@@ -291,7 +291,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     let (_, _, uid) = identity(params.pod);
     if !is_mounted(&mounts, "/etc/hosts") {
         let hosts = params.paths.pod(uid).join("etc-hosts");
-        mounts.push(bind_mount("/etc/hosts", &hosts, false)); // Writable.
+        mounts.push(managed_file_mount("/etc/hosts", &hosts));
     }
     let message_path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
     let file = termination_log(params.paths, uid, &container.name, params.attempt);
@@ -301,7 +301,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     use std::os::unix::fs::PermissionsExt;
     // The file is world-writable, because the container may run as any user.
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o666)).map_err(Error::file("chmod", &file))?;
-    mounts.push(bind_mount(message_path, &file, false)); // Writable.
+    mounts.push(managed_file_mount(message_path, &file));
     Ok((mounts, sub_paths))
 }
 
@@ -343,7 +343,23 @@ fn volume_mount(
     let read_only = spec_mount.read_only.unwrap_or(false) || params.volumes.read_only.contains(&spec_mount.name);
     let recursive_read_only = is_recursive_read_only(spec_mount, params.recursive_read_only)?;
     let mount = bind_mount(&spec_mount.mount_path, host, read_only);
-    Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, ..mount }, sub_path))
+    let selinux_relabel = needs_relabel(params, &spec_mount.name, volume);
+    Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, selinux_relabel, ..mount }, sub_path))
+}
+
+/// Returns true if the runtime should give a volume the container's SELinux label. That is only safe for directories
+/// that the agent has created for pods. `path` is the volume's path on the node.
+fn needs_relabel(params: &ContainerParams<'_>, name: &str, path: &Path) -> bool {
+    let mut volumes = params.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.find(|volume| volume.name == name).is_some_and(|volume| {
+        let is_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+        volume.empty_dir.is_some()
+            || volume.config_map.is_some()
+            || volume.secret.is_some()
+            || volume.projected.is_some()
+            || volume.downward_api.is_some()
+            || (is_claim && path.starts_with(params.paths.local_volumes()))
+    })
 }
 
 /// Expands a `subPathExpr`. A missing or empty variable is an error, because pods that should have separate directories
@@ -393,6 +409,12 @@ fn volume_devices(params: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
     params.container.volume_devices.iter().flatten().map(device).collect()
 }
 
+/// Returns a writable mount of a file that the agent has created for the pod.
+fn managed_file_mount(container_path: &str, host: &Path) -> pb::Mount {
+    let readonly = false;
+    pb::Mount { selinux_relabel: true, ..bind_mount(container_path, host, readonly) }
+}
+
 fn bind_mount(container_path: &str, host: &Path, readonly: bool) -> pb::Mount {
     let host_path = host.display().to_string();
     pb::Mount { container_path: container_path.into(), host_path, readonly, ..Default::default() }
@@ -409,6 +431,49 @@ mod tests {
     fn pod(spec: kybern_json::Value) -> Pod {
         kybern_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns", "uid": "u"}, "spec": spec}))
             .unwrap()
+    }
+
+    /// Returns the parameters for the pod's first container.
+    fn params<'a>(
+        pod: &'a Pod,
+        paths: &'a Paths,
+        volumes: &'a MountedVolumes,
+        image: &'a pb::Image,
+    ) -> ContainerParams<'a> {
+        ContainerParams {
+            pod,
+            container: &pod.spec.as_ref().unwrap().containers[0],
+            attempt: 0,
+            backoff_step: 0,
+            paths,
+            volumes,
+            vars: &[],
+            image,
+            node_resources: NodeResources { memory: 0, huge_page_sizes: &[], memory_control: Default::default() },
+            target_container_id: None,
+            seccomp: false,
+            recursive_read_only: false,
+        }
+    }
+
+    #[test]
+    fn only_files_that_the_agent_has_created_are_relabelled() {
+        let dir = tempfile::tempdir().unwrap();
+        let (paths, image) = (Paths::new(dir.path(), dir.path()), pb::Image::default());
+        let (local, claim) = (paths.local_volumes().join("pv"), json!({"claimName": "c"}));
+        for (volume, path, expected) in [
+            (json!({"name": "v", "projected": {}}), paths.pod("u"), true),
+            (json!({"name": "v", "persistentVolumeClaim": claim}), local.clone(), true),
+            (json!({"name": "v", "persistentVolumeClaim": claim}), PathBuf::from("/srv"), false),
+            (json!({"name": "v", "hostPath": {"path": "/srv"}}), local, false),
+        ] {
+            let container = json!({"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+            let pod = pod(json!({"containers": [container], "volumes": [volume]}));
+            let volumes = MountedVolumes { paths: [("v".to_owned(), path)].into(), ..MountedVolumes::default() };
+            let (mounts, _) = mounts(&params(&pod, &paths, &volumes, &image)).unwrap();
+            let relabel: Vec<bool> = mounts.iter().map(|mount| mount.selinux_relabel).collect();
+            assert_eq!(relabel, [expected, true, true], "the volume, the hosts file and the termination message");
+        }
     }
 
     #[test]
@@ -430,20 +495,8 @@ mod tests {
         let paths = ["v", "w"].map(|n| (n.to_owned(), PathBuf::from("/host").join(n))).into();
         let volumes = MountedVolumes { paths, read_only: ["v".to_owned()].into(), ..MountedVolumes::default() };
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        let params = ContainerParams {
-            pod: &pod,
-            container,
-            attempt: 0,
-            backoff_step: 0,
-            paths: &Paths::new(Path::new("/d"), Path::new("/s")),
-            volumes: &volumes,
-            vars: &[],
-            image: &pb::Image::default(),
-            node_resources: NodeResources { memory: 0, huge_page_sizes: &[], memory_control: Default::default() },
-            target_container_id: None,
-            seccomp: false,
-            recursive_read_only: false,
-        };
+        let (paths, image) = (Paths::new(Path::new("/d"), Path::new("/s")), pb::Image::default());
+        let params = params(&pod, &paths, &volumes, &image);
         let read_only_flags =
             container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
         assert_eq!(read_only_flags.collect::<Vec<_>>(), [true, false, true]);

@@ -4,14 +4,15 @@ use super::config::identity;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{
-    AppArmorProfile, Container, Pod, PodSecurityContext, PodSpec, SeccompProfile, SecurityContext,
+    AppArmorProfile, Container, Pod, PodSecurityContext, PodSpec, SELinuxOptions, SeccompProfile, SecurityContext,
 };
 use kybern_wire::cri as pb;
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// Paths that are hidden because they reveal information about the host or allow changing it.
-const MASKED_PATHS: [&str; 11] = [
+const MASKED_PATHS: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -23,9 +24,27 @@ const MASKED_PATHS: [&str; 11] = [
     "/proc/sched_debug",
     "/proc/scsi",
     "/sys/firmware",
+    "/sys/devices/virtual/powercap",
 ];
+/// All paths to hide on this machine.
+static NODE_MASKED_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| masked_paths(Path::new("/sys/devices/system/cpu")));
+/// Followed by a container's name, this is the key of the deprecated annotation with its AppArmor profile.
+const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// Paths in /proc that are mounted read-only.
 const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+
+/// Returns the fixed paths to hide, and the thermal counters of each CPU in `cpu_dir`, which are a side channel.
+fn masked_paths(cpu_dir: &Path) -> Vec<String> {
+    let cpus = std::fs::read_dir(cpu_dir).into_iter().flatten().flatten();
+    let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED_PATHS.into_iter().map(str::to_owned).chain(counters.map(|path| path.display().to_string())).collect()
+}
+
+fn selinux_option(options: &SELinuxOptions) -> pb::SeLinuxOption {
+    let [user, role, r#type, level] =
+        [&options.user, &options.role, &options.type_, &options.level].map(|part| part.clone().unwrap_or_default());
+    pb::SeLinuxOption { user, role, r#type, level }
+}
 
 fn namespace_options(spec: &PodSpec) -> pb::NamespaceOption {
     use pb::NamespaceMode::{Container, Node, Pod};
@@ -80,6 +99,23 @@ fn seccomp_profile(profile: Option<&SeccompProfile>, kernel_has_seccomp: bool) -
     pb::SecurityProfile { profile_type: profile_type.into(), localhost_ref }
 }
 
+/// Returns a container's AppArmor profile: from its own field, or else from its annotation, or else from the pod's
+/// field. The API server copies annotations to fields, but older pods only have the annotation.
+pub(super) fn effective_apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
+    let from_annotation = || {
+        let annotation = pod.metadata.annotations.as_ref()?.get(&format!("{APPARMOR_PREFIX}{}", container.name))?;
+        let (profile_type, localhost_profile) = match annotation.as_str() {
+            "runtime/default" => ("RuntimeDefault", None),
+            "unconfined" => ("Unconfined", None),
+            other => ("Localhost", Some(other.strip_prefix("localhost/")?.to_owned())),
+        };
+        Some(AppArmorProfile { type_: profile_type.to_owned(), localhost_profile })
+    };
+    let from_pod = || pod.spec.as_ref()?.security_context.as_ref()?.app_armor_profile.clone();
+    let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
+    own.or_else(from_annotation).or_else(from_pod)
+}
+
 /// Converts an AppArmor profile from the pod spec. `None` means that the runtime chooses the profile.
 fn apparmor_profile(profile: Option<&AppArmorProfile>) -> Option<pb::SecurityProfile> {
     use pb::security_profile::ProfileType;
@@ -106,6 +142,7 @@ pub fn sandbox_security_context(spec: &PodSpec, seccomp_supported: bool) -> pb::
     let pod_security = spec.security_context.as_ref();
     pb::LinuxSandboxSecurityContext {
         namespace_options: Some(namespace_options(spec)),
+        selinux_options: pod_security.and_then(|p| p.se_linux_options.as_ref()).map(selinux_option),
         run_as_user: int64_value(pod_security.and_then(|p| p.run_as_user)),
         run_as_group: int64_value(pod_security.and_then(|p| p.run_as_user.and(p.run_as_group))),
         supplemental_groups: supplemental_groups(pod_security),
@@ -164,15 +201,15 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         namespaces.target_id = target_container_id.into();
     }
     let profile = context.seccomp_profile.as_ref().or(pod_security.and_then(|p| p.seccomp_profile.as_ref()));
-    let apparmor = context.app_armor_profile.as_ref().or(pod_security.and_then(|p| p.app_armor_profile.as_ref()));
+    let selinux = context.se_linux_options.as_ref().or(pod_security.and_then(|p| p.se_linux_options.as_ref()));
     let mut seccomp = seccomp_profile(profile, params.seccomp);
     seccomp.localhost_ref = params.paths.to_host_path(Path::new(&seccomp.localhost_ref)).display().to_string();
-    let unless_unmasked =
-        |list: &[&str]| if unmasked { Vec::new() } else { list.iter().map(|p| (*p).to_owned()).collect() };
+    let unless_unmasked = |paths: Vec<String>| if unmasked { Vec::new() } else { paths };
     Ok(pb::LinuxContainerSecurityContext {
         capabilities: Some(capabilities(&context)),
         privileged,
         namespace_options: Some(namespaces),
+        selinux_options: selinux.map(selinux_option),
         // CRI requires a user whenever a group is set, so fall back to the image's user, or root.
         run_as_user: int64_value(user.or(image_uid).or(group.filter(|_| !uses_image_username).map(|_| 0))),
         run_as_group: int64_value(group),
@@ -181,11 +218,11 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         supplemental_groups: supplemental_groups(pod_security),
         supplemental_groups_policy: supplemental_groups_policy(pod_security),
         no_new_privs: context.allow_privilege_escalation == Some(false),
-        masked_paths: unless_unmasked(&MASKED_PATHS),
-        readonly_paths: unless_unmasked(&READ_ONLY_PATHS),
+        masked_paths: unless_unmasked(NODE_MASKED_PATHS.clone()),
+        readonly_paths: unless_unmasked(READ_ONLY_PATHS.map(str::to_owned).into()),
         // Privileged containers are not restricted.
         seccomp: (!privileged).then_some(seccomp),
-        apparmor: apparmor_profile(apparmor),
+        apparmor: apparmor_profile(effective_apparmor_profile(params.pod, container).as_ref()),
     })
 }
 
@@ -312,5 +349,51 @@ mod tests {
         );
         assert_eq!(profile(json!({}), json!({"privileged": true})), None);
         assert_eq!(seccomp_profile(None, false).profile_type(), ProfileType::Unconfined);
+    }
+
+    #[test]
+    fn power_and_thermal_counters_are_masked() {
+        let dir = tempfile::tempdir().unwrap();
+        let counters = dir.path().join("cpu1/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(dir.path().join("cpu0")).unwrap();
+        assert_eq!(masked_paths(dir.path())[MASKED_PATHS.len()..], [counters.display().to_string()]);
+        let masked = |container| build_context(json!({}), container, pb::Image::default()).unwrap().masked_paths;
+        assert!(masked(json!({})).contains(&"/sys/devices/virtual/powercap".to_owned()));
+        assert!(masked(json!({"procMount": "Unmasked"})).is_empty());
+    }
+
+    #[test]
+    fn a_containers_selinux_options_replace_the_pods() {
+        let pod_security = json!({"seLinuxOptions": {"user": "u", "role": "r", "level": "s0:c1"}});
+        let from_pod =
+            pb::SeLinuxOption { user: "u".into(), role: "r".into(), level: "s0:c1".into(), r#type: String::new() };
+        let own = pb::SeLinuxOption { r#type: "spc_t".into(), ..Default::default() };
+        let options =
+            |container| build_context(pod_security.clone(), container, pb::Image::default()).unwrap().selinux_options;
+        assert_eq!(options(json!({})), Some(from_pod.clone()));
+        assert_eq!(options(json!({"seLinuxOptions": {"type": "spc_t"}})), Some(own));
+        let spec: PodSpec =
+            kybern_json::from_value(json!({"containers": [], "securityContext": pod_security})).unwrap();
+        assert_eq!(sandbox_security_context(&spec, true).selinux_options, Some(from_pod));
+    }
+
+    #[test]
+    fn an_apparmor_annotation_ranks_between_the_containers_field_and_the_pods() {
+        let field = |name: &str| json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": name}});
+        for (annotation, context, expected) in [
+            ("unconfined", json!({}), ("Unconfined", None)),
+            ("runtime/default", json!({}), ("RuntimeDefault", None)),
+            ("localhost/a", json!({}), ("Localhost", Some("a"))),
+            ("unconfined", field("container"), ("Localhost", Some("container"))),
+            ("", json!({}), ("Localhost", Some("pod"))),
+        ] {
+            let metadata = json!({"annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation}});
+            let spec =
+                json!({"containers": [{"name": "c", "securityContext": context}], "securityContext": field("pod")});
+            let pod: Pod = kybern_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+            let profile = effective_apparmor_profile(&pod, &pod.spec.as_ref().unwrap().containers[0]).unwrap();
+            assert_eq!((profile.type_.as_str(), profile.localhost_profile.as_deref()), expected, "{annotation}");
+        }
     }
 }
