@@ -6,10 +6,12 @@ use crate::cgroup::{CgroupDriver, Cgroups, kill_all};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::unmount_inside;
+use crate::node::logind;
 use crate::plugins::directory;
 use crate::runtime::leaked_shims;
 use crate::volumes::{csi, kubelet_dir};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 pub use crate::mounts::{mounts_below, unmount_below};
@@ -44,6 +46,15 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
         std::fs::remove_file(&pid_file).map_err(Error::file("remove", &pid_file))?;
     }
     unmount_result.and(cgroup_result)
+}
+
+/// Removes the file with which agents extend logind's shutdown delay. All nodes on a machine share it.
+///
+/// # Errors
+/// When the file cannot be removed.
+pub fn remove_logind_config() -> Result<()> {
+    let dir = Path::new(logind::CONFIG_DIR);
+    logind::remove_config(dir).map_err(Error::file("remove Kybern's file from", dir))
 }
 
 /// Returns the PIDs of this node's containerd and shims. They are recognised by the path of the node's containerd

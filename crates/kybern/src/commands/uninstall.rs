@@ -10,7 +10,7 @@ use kybern_config::cli::{self, AgentArgs, Cli, UninstallArgs};
 use kybern_config::data_dir::{DATA_DIR_ENTRIES, RUN_DIR_ENTRIES, owned_entries};
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::plugins;
-use kybern_node_agent::teardown::{NODE_LOG_DIR, mounts_below, remove_empty_log_dirs, teardown};
+use kybern_node_agent::teardown::{NODE_LOG_DIR, mounts_below, remove_empty_log_dirs, remove_logind_config, teardown};
 use kybern_node_network::{cni, remove_network};
 use kybern_support::defaults;
 use kybern_support::runtime::AsyncRuntime;
@@ -62,6 +62,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         plugins::directory::remove(directory)?;
     }
     remove_empty_log_dirs(Path::new(NODE_LOG_DIR));
+    remove_logind_config()?;
     for directory in directories {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
         remove_directory(directory, is_run_dir)?;

@@ -12,7 +12,7 @@ pub mod health_metrics;
 pub mod housekeeping;
 mod kubelet_metrics;
 pub mod lease;
-mod logind;
+pub(crate) mod logind;
 pub mod preflight;
 pub mod pressure;
 pub mod probe_metrics;

@@ -130,8 +130,9 @@ async fn wait_for_power_failure() {
 /// Waits for a shutdown announced by logind. Never returns if there is no system bus.
 async fn wait_for_logind() -> logind::PendingShutdown {
     let delay = Duration::try_from(GRACE_PERIOD + GRACE_PERIOD_CRITICAL_PODS).unwrap_or_default() + REPORT_MARGIN * 2;
+    let config_file = logind::config_file(Path::new(logind::CONFIG_DIR), Path::new(logind::ADMIN_CONFIG_DIR));
     loop {
-        match logind::wait_for_shutdown(Path::new(dbus::SOCKET), Path::new(logind::CONFIG_FILE), delay).await {
+        match logind::wait_for_shutdown(Path::new(dbus::SOCKET), &config_file, delay).await {
             Ok(shutdown) => return shutdown,
             Err(e) if e.kind() == io::ErrorKind::NotFound => std::future::pending().await,
             Err(e) => tracing::debug!(error = %e, "cannot watch logind for shutdowns"),

@@ -4,11 +4,18 @@ use crate::dbus::bus::{Bus, BusObject, FileDescriptor};
 use crate::dbus::message::{MEMBER, Value};
 use crate::dbus::{SYSTEMD, SYSTEMD_MANAGER};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A configuration file for logind. It is under /run, so it only lasts until the next reboot.
-pub(super) const CONFIG_FILE: &str = "/run/systemd/logind.conf.d/kybern.conf";
+/// The directory of the agent's drop-in file for logind. It is under /run, so the file lasts until the next reboot.
+pub(crate) const CONFIG_DIR: &str = "/run/systemd/logind.conf.d";
+/// The directory of the administrator's drop-in files.
+pub(super) const ADMIN_CONFIG_DIR: &str = "/etc/systemd/logind.conf.d";
+/// logind reads drop-in files in the order of their names, and the last value wins. This name sorts after the files of
+/// packages such as unattended-upgrades.
+const LATE_FILE: &str = "zz-kybern.conf";
+/// The name to use if the administrator overrides the delay, in a file whose name sorts after this one.
+const EARLY_FILE: &str = "kybern.conf";
 
 const LOGIND: BusObject = BusObject { name: "org.freedesktop.login1", path: "/org/freedesktop/login1" };
 const MANAGER_INTERFACE: &str = "org.freedesktop.login1.Manager";
@@ -34,6 +41,30 @@ impl PendingShutdown {
             std::future::pending().await
         }
     }
+}
+
+/// Returns the path in `dir` for the agent's drop-in file, given the administrator's files in `admin_dir`.
+pub(super) fn config_file(dir: &Path, admin_dir: &Path) -> PathBuf {
+    let overrides_delay = |file: std::fs::DirEntry| {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let sets_delay = |text: String| text.lines().any(|line| line.trim_start().starts_with("InhibitDelayMaxSec"));
+        name.ends_with(".conf")
+            && name.as_str() >= EARLY_FILE
+            && std::fs::read_to_string(file.path()).is_ok_and(sets_delay)
+    };
+    let is_overridden = std::fs::read_dir(admin_dir).into_iter().flatten().flatten().any(overrides_delay);
+    dir.join(if is_overridden { EARLY_FILE } else { LATE_FILE })
+}
+
+/// Removes the agent's drop-in file from `dir`, whichever name it has.
+///
+/// # Errors
+/// When a file exists and cannot be removed.
+pub(crate) fn remove_config(dir: &Path) -> io::Result<()> {
+    [EARLY_FILE, LATE_FILE].into_iter().try_for_each(|name| match std::fs::remove_file(dir.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    })
 }
 
 /// Takes an inhibitor lock, tells logind to delay a shutdown for up to `delay`, and waits until logind announces a
@@ -84,6 +115,7 @@ async fn extend_inhibit_delay(bus: &mut Bus, config_file: &Path, delay: Duration
     }
     if let Some(dir) = config_file.parent() {
         std::fs::create_dir_all(dir)?;
+        remove_config(dir)?;
     }
     std::fs::write(config_file, text)?;
     let arguments = [Value::text("systemd-logind.service"), Value::text("main"), Value::Number('i', SIGHUP)];

@@ -43,7 +43,8 @@ fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(
 #[tokio::test]
 async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let (socket, config_file) = (dir.path().join("bus"), dir.path().join("conf.d/kybern.conf"));
+    let (socket, config_file) = (dir.path().join("bus"), dir.path().join(LATE_FILE));
+    std::fs::write(dir.path().join(EARLY_FILE), "[Login]\nInhibitDelayMaxSec=35\n").unwrap();
     let listener = UnixListener::bind(&socket).unwrap();
     let (lock, mut lock_peer) = UnixStream::pair().unwrap();
     let server = std::thread::spawn(move || serve_client(&listener, lock));
@@ -58,6 +59,7 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     ];
     assert_eq!(calls, expected);
     assert_eq!(std::fs::read_to_string(&config_file).unwrap(), "[Login]\nInhibitDelayMaxSec=35\n");
+    assert!(!dir.path().join(EARLY_FILE).exists(), "the file with the other name is removed");
     lock_peer.set_nonblocking(true).unwrap();
     assert_eq!(lock_peer.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the lock is held");
     let release = tokio::spawn(shutdown.release_lock());
@@ -73,4 +75,18 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
 async fn a_missing_bus_socket_yields_a_not_found_error() {
     let result = wait_for_shutdown(Path::new("/no/such/bus"), Path::new("/no/such/file"), Duration::ZERO).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
+}
+
+#[test]
+fn the_drop_in_file_sorts_last_unless_the_administrator_overrides_the_delay() {
+    for (name, text, expected) in [
+        ("local.conf", "InhibitDelayMaxSec=90", EARLY_FILE),
+        ("local.conf", "#InhibitDelayMaxSec=90", LATE_FILE),
+        ("local.conf.bak", "InhibitDelayMaxSec=90", LATE_FILE),
+        ("10-base.conf", "InhibitDelayMaxSec=90", LATE_FILE),
+    ] {
+        let admin_dir = tempfile::tempdir().unwrap();
+        std::fs::write(admin_dir.path().join(name), format!("[Login]\n{text}\n")).unwrap();
+        assert_eq!(config_file(Path::new("/d"), admin_dir.path()), Path::new("/d").join(expected), "{name}: {text}");
+    }
 }
