@@ -1,6 +1,6 @@
 //! Reads cAdvisor's metrics and the summary's statistics from a cgroup. Supports cgroup v1 and v2.
 
-use super::exposition::ContainerSample;
+use super::exposition::{ContainerSample, cadvisor};
 use crate::cgroup::{CPU_PERIOD, Cgroups};
 use kybern_metrics::Metric;
 use std::path::Path;
@@ -91,6 +91,7 @@ const PAGE_FAULTS: Metric =
 const PROCESSES: Metric = ("container_processes", "gauge", "Number of processes running inside the container.");
 const CPU_QUOTA: Metric = ("container_spec_cpu_quota", "gauge", "CPU quota of the container.");
 const CPU_PERIOD_LENGTH: Metric = ("container_spec_cpu_period", "gauge", "CPU period of the container.");
+const CPU_SHARES: Metric = ("container_spec_cpu_shares", "gauge", "CPU share of the container.");
 const MEMORY_LIMIT: Metric = ("container_spec_memory_limit_bytes", "gauge", "Memory limit for the container.");
 
 /// The disk metrics, each with its key in `io.stat` (cgroup v2), and its file and key in cgroup v1.
@@ -202,6 +203,7 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     if let Some(quota) = limits.quota {
         samples.extend([sample(CPU_QUOTA, quota as f64), sample(CPU_PERIOD_LENGTH, CPU_PERIOD as f64)]);
     }
+    samples.extend(cgroups.shares(cgroup).map(|shares| sample(CPU_SHARES, shares as f64)));
     samples.extend(files.disk_samples(Path::new(BLOCK_DEVICES)));
     samples.extend(
         PRESSURE_METRICS
@@ -209,6 +211,24 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
             .filter_map(|(metric, file, line)| Some(sample(*metric, files.read_stall_seconds(file, line)?))),
     );
     samples
+}
+
+/// Returns the CPU and memory samples for a pod's cgroup. They include the sandbox and containers that have exited.
+pub(super) fn read_pod_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSample> {
+    let sample = |metric: Metric, value: i64| ContainerSample { metric, labels: Vec::new(), value: value as f64 };
+    let cpu = read_cpu_nanos(cgroups, cgroup).map(|nanos| ContainerSample {
+        metric: cadvisor::CPU,
+        labels: vec![("cpu", "total".to_owned())],
+        value: nanos as f64 / NANOS_PER_SECOND,
+    });
+    let memory = read_memory(cgroups, cgroup).into_iter().filter_map(|(field, bytes)| match field {
+        "usageBytes" => Some(sample(cadvisor::MEMORY_USAGE, bytes)),
+        "workingSetBytes" => Some(sample(cadvisor::WORKING_SET, bytes)),
+        "rssBytes" => Some(sample(cadvisor::RSS, bytes)),
+        _ => None,
+    });
+    let shares = cgroups.shares(cgroup).map(|shares| sample(CPU_SHARES, shares));
+    cpu.into_iter().chain(memory).chain(shares).collect()
 }
 
 /// Returns a cgroup's total CPU time in nanoseconds.
@@ -332,6 +352,7 @@ mod tests {
             ("cgroup.controllers", "cpu memory"),
             ("p/c/cgroup.procs", "1\n2\n"),
             ("p/c/cpu.max", "50000 100000\n"),
+            ("p/c/cpu.weight", "39\n"),
             (
                 "p/c/cpu.stat",
                 "user_usec 1500000\nsystem_usec 500000\nnr_periods 9\nnr_throttled 3\nthrottled_usec 250000\n",
@@ -343,6 +364,7 @@ mod tests {
             ("cpu,cpuacct/cgroup.procs", ""),
             ("cpu,cpuacct/p/c/cgroup.procs", "1\n2\n"),
             ("cpu,cpuacct/p/c/cpu.cfs_quota_us", "50000\n"),
+            ("cpu,cpuacct/p/c/cpu.shares", "998\n"),
             ("cpu,cpuacct/p/c/cpuacct.usage_user", "1500000000\n"),
             ("cpu,cpuacct/p/c/cpuacct.usage_sys", "500000000\n"),
             ("cpu,cpuacct/p/c/cpu.stat", "nr_periods 9\nnr_throttled 3\nthrottled_time 250000000\n"),
@@ -366,6 +388,7 @@ mod tests {
             "spec_memory_limit_bytes 0",
             "spec_cpu_quota 50000",
             "spec_cpu_period 100000",
+            "spec_cpu_shares 998",
             "fs_reads_bytes_total device=999:7 5",
             "fs_writes_bytes_total device=999:7 6",
             "fs_reads_total device=999:7 1",
@@ -395,6 +418,8 @@ mod tests {
             let cgroups = Cgroups::with_mount(mount.path(), "x");
             assert_eq!(read_cpu_nanos(&cgroups, "/p"), Some(1_500_000_000));
             assert_eq!(read_memory(&cgroups, "/p"), [("usageBytes", 900), ("workingSetBytes", 500), ("rssBytes", 300)]);
+            let values: Vec<f64> = read_pod_cgroup(&cgroups, "/p").iter().map(|sample| sample.value).collect();
+            assert_eq!(values, [1.5, 900.0, 500.0, 300.0]);
         }
     }
 

@@ -42,7 +42,7 @@ mod resource {
 }
 
 /// The metrics served at `/metrics/cadvisor`.
-mod cadvisor {
+pub(super) mod cadvisor {
     use super::Metric;
 
     pub(super) const SCRAPE_ERROR: Metric =
@@ -51,19 +51,19 @@ mod cadvisor {
         ("container_last_seen", "gauge", "Last time a container was seen by the exporter");
     pub(super) const START_TIME: Metric =
         ("container_start_time_seconds", "gauge", "Start time of the container since unix epoch in seconds.");
-    pub(super) const CPU: Metric =
+    pub(crate) const CPU: Metric =
         ("container_cpu_usage_seconds_total", "counter", "Cumulative cpu time consumed in seconds.");
-    pub(super) const MEMORY_USAGE: Metric = (
+    pub(crate) const MEMORY_USAGE: Metric = (
         "container_memory_usage_bytes",
         "gauge",
         "Current memory usage in bytes, including all memory regardless of when it was accessed",
     );
-    pub(super) const WORKING_SET: Metric =
+    pub(crate) const WORKING_SET: Metric =
         ("container_memory_working_set_bytes", "gauge", "Current working set in bytes.");
     pub(super) const MACHINE_CPUS: Metric = ("machine_cpu_cores", "gauge", "Number of logical CPU cores.");
     pub(super) const MACHINE_MEMORY: Metric =
         ("machine_memory_bytes", "gauge", "Amount of memory installed on the machine.");
-    pub(super) const RSS: Metric = ("container_memory_rss", "gauge", "Size of RSS in bytes.");
+    pub(crate) const RSS: Metric = ("container_memory_rss", "gauge", "Size of RSS in bytes.");
     /// The network metrics, with their columns in `/proc/net/dev`.
     pub(super) const NETWORK: [(usize, Metric); 8] = [
         (0, ("container_network_receive_bytes_total", "counter", "Cumulative count of bytes received")),
@@ -113,7 +113,7 @@ pub(super) struct ContainerSample {
     pub(super) value: f64,
 }
 
-/// The samples from containers' cgroups, by container ID.
+/// The samples from cgroups: those of containers by container ID, and those of pods by sandbox ID.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
 /// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
@@ -172,15 +172,24 @@ pub(super) fn cadvisor_metrics(
         let image = container.image.as_ref().map(|i| i.image.as_str()).unwrap_or_default();
         let labels = cadvisor_labels(&cgroup, image, &container.id, container_identity(container));
         add_container(&mut out, &labels, container, stats, usage.time);
-        for sample in cgroup_samples.get(&container.id).into_iter().flatten() {
-            let extra_labels = sample.labels.iter().map(|(name, value)| (*name, value.as_str()));
-            out.add(sample.metric, &labels.into_iter().chain(extra_labels).collect::<Vec<_>>(), sample.value, now);
-        }
+        add_samples(&mut out, &labels, cgroup_samples.get(&container.id), usage.time);
     }
     for sandbox in sandboxes {
+        let labels = cadvisor_labels(sandbox.pod_cgroup(), "", "", ["", &sandbox.namespace, &sandbox.pod]);
+        add_samples(&mut out, &labels, cgroup_samples.get(&sandbox.id), usage.time);
         add_network(&mut out, sandbox, usage.time);
     }
     out.into_text()
+}
+
+fn add_samples(out: &mut Exposition, labels: &[(&str, &str)], samples: Option<&Vec<ContainerSample>>, now: Timestamp) {
+    for sample in samples.into_iter().flatten() {
+        let mut all_labels = labels.to_vec();
+        for (name, value) in &sample.labels {
+            all_labels.push((*name, value.as_str()));
+        }
+        out.add(sample.metric, &all_labels, sample.value, Some(now));
+    }
 }
 
 fn add_container(
@@ -338,7 +347,11 @@ resource_scrape_error 0
         };
         let labels = vec![("device", "/dev/sda".to_owned())];
         let read = ContainerSample { metric: ("container_fs_reads_total", "counter", ""), labels, value: 3.0 };
-        let text = cadvisor_metrics(Some(&(usage(), vec![sandbox])), &[("c1".to_owned(), vec![read])].into());
+        let pod_threads =
+            ContainerSample { metric: ("container_threads", "gauge", ""), labels: Vec::new(), value: 2.0 };
+        let cgroup_samples = [("c1".to_owned(), vec![read]), ("s1".to_owned(), vec![pod_threads])].into();
+        let text = cadvisor_metrics(Some(&(usage(), vec![sandbox])), &cgroup_samples);
+        let pod = r#"container="",id="/kubepods/podu",image="",name="",namespace="ns",pod="web-0""#;
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         let node = r#"container="",id="/",image="",name="",namespace="",pod="""#;
         let node_rest = r#"id="/",image="",name="",namespace="",pod="""#;
@@ -368,6 +381,7 @@ resource_scrape_error 0
             network("transmit", "packets", 6),
             "container_scrape_error 0".to_owned(),
             format!(r#"container_start_time_seconds{{container="c",{container}}} 1.624396248e+09"#),
+            format!("container_threads{{{pod}}} 2 1624396278302"),
             "machine_cpu_cores 4".to_owned(),
             "machine_memory_bytes 8192".to_owned(),
         ];

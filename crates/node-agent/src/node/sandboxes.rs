@@ -39,6 +39,11 @@ impl SandboxUsage {
     pub fn container_cgroup(&self, container: &str) -> String {
         self.cgroup.replace(&self.id, container)
     }
+
+    /// Returns the pod's cgroup, which contains the sandbox's. Empty if the sandbox has no process.
+    pub fn pod_cgroup(&self) -> &str {
+        self.cgroup.rsplit_once('/').map_or("", |(parent, _)| parent)
+    }
 }
 
 /// Parses the content of `/proc/net/dev`. Returns the name and the counters of each interface that cAdvisor reports.

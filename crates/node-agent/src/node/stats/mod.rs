@@ -9,7 +9,7 @@ mod storage;
 mod summary;
 
 use super::capacity::FsStats;
-use super::cgroup_stats::read_cgroup;
+use super::cgroup_stats::{read_cgroup, read_pod_cgroup};
 use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
@@ -337,16 +337,19 @@ fn writable_layer_stats(stats: &pb::ContainerStats, now: Timestamp) -> Value {
     json!({ "time": time::rfc3339(now), "usedBytes": bytes, "inodesUsed": inodes })
 }
 
-/// Reads the metric samples from each container's cgroup.
+/// Reads the metric samples from the cgroup of each container and each pod.
 async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSamples {
     let paths = node.containers.iter().filter_map(|(container, _)| {
         let sandbox = sandboxes.iter().find(|s| s.id == container.pod_sandbox_id && !s.cgroup.is_empty())?;
         Some((container.id.clone(), sandbox.container_cgroup(&container.id)))
     });
     let paths: Vec<(String, String)> = paths.collect();
+    let pods = sandboxes.iter().filter(|s| !s.pod_cgroup().is_empty());
+    let pods: Vec<(String, String)> = pods.map(|s| (s.id.clone(), s.pod_cgroup().to_owned())).collect();
     let task = tokio::task::spawn_blocking(move || {
         let cgroups = Cgroups::new("/");
-        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).collect()
+        let pod_samples = pods.into_iter().map(|(id, path)| (id, read_pod_cgroup(&cgroups, &path)));
+        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).chain(pod_samples).collect()
     });
     // If the task panicked, the panic has already been logged.
     task.await.unwrap_or_default()
