@@ -458,7 +458,7 @@ pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime, configured: Option
         return driver;
     }
     runtime.cgroup_driver().await.unwrap_or_else(|e| {
-        tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs unless --cgroup-driver is set");
+        tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs; set --cgroup-driver");
         CgroupDriver::default()
     })
 }

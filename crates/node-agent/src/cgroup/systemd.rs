@@ -1,5 +1,5 @@
-//! Manages slices through systemd. systemd overwrites the limits of a slice with the unit's properties when it starts or
-//! reloads the unit, and keeps a slice active after its directory has been removed.
+//! Manages slices through systemd. systemd overwrites the limits of a slice with the unit's properties when it starts
+//! or reloads the unit, and keeps a slice active after its directory has been removed.
 
 use super::{CPU_PERIOD, Limits, UNLIMITED, cpu_weight};
 use crate::dbus::bus::Bus;

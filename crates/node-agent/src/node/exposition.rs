@@ -349,7 +349,7 @@ resource_scrape_error 0
         let read = ContainerSample { metric: ("container_fs_reads_total", "counter", ""), labels, value: 3.0 };
         let pod_threads =
             ContainerSample { metric: ("container_threads", "gauge", ""), labels: Vec::new(), value: 2.0 };
-        let cgroup_samples = [("c1".to_owned(), vec![read]), ("s1".to_owned(), vec![pod_threads])].into();
+        let cgroup_samples = CgroupSamples::from([("c1".to_owned(), vec![read]), ("s1".to_owned(), vec![pod_threads])]);
         let text = cadvisor_metrics(Some(&(usage(), vec![sandbox])), &cgroup_samples);
         let pod = r#"container="",id="/kubepods/podu",image="",name="",namespace="ns",pod="web-0""#;
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();

@@ -158,7 +158,10 @@ impl NodeStatusUpdater {
     /// change, within seconds when the runtime's state changes, and otherwise every five minutes.
     pub async fn run(mut self, cancel: CancellationToken) {
         // After the timeout, the status reports what has not started.
-        cancel.run_until_cancelled(tokio::time::timeout(RESTART_TIMEOUT, self.wait_after_restart())).await;
+        let startup = tokio::time::timeout(RESTART_TIMEOUT, self.wait_after_restart());
+        if cancel.run_until_cancelled(startup).await.is_none() {
+            return;
+        }
         let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
         loop {
             let health = self.health().await;
