@@ -1,5 +1,6 @@
 //! The node: its certificate, registration, lease, capacity, conditions and maintenance.
 
+pub mod allocatable;
 pub mod capacity;
 pub mod certificate;
 mod cgroup_stats;
@@ -11,7 +12,7 @@ pub mod health_metrics;
 pub mod housekeeping;
 mod kubelet_metrics;
 pub mod lease;
-mod logind;
+pub(crate) mod logind;
 pub mod preflight;
 pub mod pressure;
 pub mod probe_metrics;

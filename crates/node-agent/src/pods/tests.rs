@@ -68,6 +68,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
     let writer = Writer::new(transport.clone(), "kubelet", 0);
     let mut config = Config::new("n1", dir.path(), &dir.path().join("run"), [127, 0, 0, 1].into());
     config.kubelet_dir = dir.path().join("kubelet");
+    config.pod_max_pids = controllers.contains(&"pids").then_some(100);
     let informer = |plural: &str| {
         let resource = Resource::new("", "v1", plural);
         Informer::start(transport.clone(), resource, Selection::default(), None, cancel.clone())
@@ -273,6 +274,8 @@ async fn a_sandbox_is_replaced_when_the_node_gets_another_pod_cidr() {
     // The fake runtime gives the new sandbox the old address without a record, as another CNI plugin would.
     tokio::time::sleep(RELIST_INTERVAL * 2).await;
     assert_eq!((node.count_calls("RunPodSandbox"), node.events("SandboxChanged").len()), (2, 1));
+    let last_state = node.status()["containerStatuses"][0]["lastState"].clone();
+    assert_eq!(last_state["terminated"]["containerID"], json!(format!("fake://{}", old_containers[0])));
 }
 
 /// Each restart adds an entry to `notifiers`. A container may keep restarting for months, so old entries must be
@@ -394,6 +397,25 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     node.runtime.state.lock().failing_calls.clear();
     wait_until("the pod runs again", || !node.running_containers("u1").is_empty()).await;
+    assert_eq!(node.count_calls("RunPodSandbox"), 2);
+}
+
+/// The restore of a snapshot brings back a pod without its `deletionTimestamp`.
+#[tokio::test(start_paused = true)]
+async fn a_pod_whose_deletion_is_undone_runs_again() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || node.status()["phase"] == "Running").await;
+    let snapshot = json!({"metadata": {"deletionTimestamp": null}, "status": node.status()});
+    node.runtime.state.lock().failing_calls.insert("StopPodSandbox", "busy".into());
+    node.delete_pod().await;
+    wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
+    node.writer.patch(node.path("p", ""), MERGE_PATCH, &snapshot).await.unwrap();
+    // Give the agent time to see the restored pod.
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    node.runtime.state.lock().failing_calls.clear();
+    wait_until("the pod runs again", || !node.running_containers(&uid).is_empty()).await;
     assert_eq!(node.count_calls("RunPodSandbox"), 2);
 }
 
@@ -524,6 +546,14 @@ async fn the_sync_loop_of_an_idle_node_is_not_stuck() {
     node.context.sync_loop.record();
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert!(!node.context.sync_loop.is_stuck());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pods_cgroup_has_the_configured_pid_limit() {
+    let node = start_node_with_cgroup_controllers(&["pids"]);
+    let uid = node.create_pod().await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    assert_eq!(node.context.cgroups.pid_limit(&format!("/n1/kubepods/besteffort/pod{uid}")), Some(100));
 }
 
 /// Returns a `containers` list with one container that has this CPU limit and resize policy.

@@ -9,12 +9,12 @@ mod storage;
 mod summary;
 
 use super::capacity::FsStats;
-use super::cgroup_stats::read_cgroup;
+use super::cgroup_stats::{read_cgroup, read_pod_cgroup};
 use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
-use crate::cgroup::Cgroups;
+use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
@@ -29,7 +29,7 @@ use kybern_node_runtime::operation_metrics::add_operation_metrics;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -95,9 +95,7 @@ pub struct StatsProvider {
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
     paths: Paths,
-    cgroup_root: String,
-    /// The node's cgroup tree. It is set on first use, because its layout depends on the runtime's cgroup driver.
-    cgroups: OnceLock<Cgroups>,
+    cgroups: Cgroups,
     disk_usage: UsageCache,
     filesystems: FilesystemReader,
     samples: Mutex<HashMap<String, CpuSample>>,
@@ -129,12 +127,18 @@ impl StatsProvider {
             runtime,
             clock,
             paths,
-            cgroup_root: cgroup_root.into(),
-            cgroups: OnceLock::new(),
+            cgroups: Cgroups::new(cgroup_root),
             disk_usage: UsageCache::default(),
             filesystems: FilesystemReader::default(),
             samples: Mutex::default(),
         }
+    }
+
+    /// Returns the same provider for a node whose runtime has this cgroup driver.
+    #[must_use]
+    pub fn with_cgroup_driver(mut self, driver: CgroupDriver) -> Self {
+        self.cgroups = self.cgroups.with_driver(driver);
+        self
     }
 
     /// Returns the part of `/stats/summary` that evictions need: CPU, memory, the node's file system and the
@@ -333,16 +337,19 @@ fn writable_layer_stats(stats: &pb::ContainerStats, now: Timestamp) -> Value {
     json!({ "time": time::rfc3339(now), "usedBytes": bytes, "inodesUsed": inodes })
 }
 
-/// Reads the metric samples from each container's cgroup.
+/// Reads the metric samples from the cgroup of each container and each pod.
 async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSamples {
     let paths = node.containers.iter().filter_map(|(container, _)| {
         let sandbox = sandboxes.iter().find(|s| s.id == container.pod_sandbox_id && !s.cgroup.is_empty())?;
         Some((container.id.clone(), sandbox.container_cgroup(&container.id)))
     });
     let paths: Vec<(String, String)> = paths.collect();
+    let pods = sandboxes.iter().filter(|s| !s.pod_cgroup().is_empty());
+    let pods: Vec<(String, String)> = pods.map(|s| (s.id.clone(), s.pod_cgroup().to_owned())).collect();
     let task = tokio::task::spawn_blocking(move || {
         let cgroups = Cgroups::new("/");
-        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).collect()
+        let pod_samples = pods.into_iter().map(|(id, path)| (id, read_pod_cgroup(&cgroups, &path)));
+        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).chain(pod_samples).collect()
     });
     // If the task panicked, the panic has already been logged.
     task.await.unwrap_or_default()
@@ -400,6 +407,8 @@ pub(super) struct MemInfo {
     pub(super) total: i64,
     pub(super) free: i64,
     pub(super) available: i64,
+    /// The size of the swap space.
+    pub(super) swap: i64,
 }
 
 impl MemInfo {
@@ -411,8 +420,9 @@ impl MemInfo {
             let line = meminfo.lines().find_map(|l| l.strip_prefix(name));
             line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
         };
-        let [total, free, available] = ["MemTotal:", "MemFree:", "MemAvailable:"].map(|n| kib(n) * 1024);
-        Self { total, free, available }
+        let [total, free, available, swap] =
+            ["MemTotal:", "MemFree:", "MemAvailable:", "SwapTotal:"].map(|n| kib(n) * 1024);
+        Self { total, free, available, swap }
     }
 }
 
@@ -444,8 +454,8 @@ mod tests {
         let stat =
             "cpu  100 0 100 700 100 0 0 0 0 0\ncpu0 50 0 50 350 50 0 0 0 0 0\ncpu1 50 0 50 350 50 0 0 0 0 0\nintr 1\n";
         assert_eq!(cpu_time(stat), (2_000_000_000, 5_000_000_000));
-        let memory = MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\n");
-        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048 });
+        let memory = MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\nSwapTotal: 8 kB\n");
+        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048, swap: 8192 });
     }
 
     #[tokio::test(start_paused = true)]
