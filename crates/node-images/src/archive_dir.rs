@@ -112,7 +112,9 @@ impl ArchiveDirectory {
 
     async fn runtime_has_images(&self, images: &[String]) -> bool {
         for image in images {
-            if !matches!(self.runtime.image(image).await, Ok(Some(_))) {
+            let Ok(Some(image)) = self.runtime.image(image).await else { return false };
+            // Images that release 0.1 imported are not registered under their ID, which image volumes need.
+            if !self.importer.has_name(&image.id).await {
                 return false;
             }
         }

@@ -16,8 +16,6 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-/// The label that marks an image as usable by CRI.
-const MANAGED_LABEL: (&str, &str) = ("io.cri-containerd.image", "managed");
 /// The number of bytes sent in one write request. containerd accepts messages of up to 16 MiB.
 const CHUNK_SIZE: usize = 1 << 20;
 /// The lease ID for a request that needs no lease.
@@ -51,6 +49,12 @@ impl Importer {
             wait_for_image(runtime, name).await?;
         }
         Ok(names)
+    }
+
+    /// Returns true if containerd has an image with exactly this name. Unlike CRI, this does not resolve IDs.
+    pub async fn has_name(&self, name: &str) -> bool {
+        let request = self.request(images::GetImageRequest { name: name.into() }, NO_LEASE);
+        images::images_client::ImagesClient::new(self.channel.clone()).get(request).await.is_ok()
     }
 
     async fn import_with_lease(&self, archive: &ImageArchive, lease: &str) -> Result<Vec<String>> {
@@ -124,10 +128,13 @@ impl Importer {
     }
 
     /// Points the image name at `root`, the image's manifest or index. Creates the name if it does not exist.
+    ///
+    /// The image gets no labels. containerd's CRI plugin registers an image under its ID, which image volumes need,
+    /// only if the image lacks the plugin's own label.
     async fn tag(&self, name: &str, root: &super::archive::Descriptor, lease: &str) -> Result<()> {
         let image = images::Image {
             name: name.into(),
-            labels: HashMap::from([(MANAGED_LABEL.0.to_owned(), MANAGED_LABEL.1.to_owned())]),
+            labels: HashMap::new(),
             target: Some(Descriptor {
                 media_type: root.media_type.clone(),
                 digest: root.digest.clone(),
