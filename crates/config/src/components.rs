@@ -37,7 +37,7 @@ const COMPONENTS_BY_NAME: [(&str, Component); 7] = [
 const NAMES_WITHOUT_EFFECT: [(&str, &str); 4] = [
     ("ccm", "there is no cloud controller manager"),
     ("helm-controller", "charts are only installed from the manifests directory"),
-    ("network-policy", "a cluster without NetworkPolicies allows all traffic"),
+    ("network-policy", "to turn network policies off, start the agents with --disable-network-policy"),
     ("runtimes", "a cluster has only the RuntimeClasses that you create"),
 ];
 

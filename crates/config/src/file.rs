@@ -228,7 +228,7 @@ mod tests {
     fn errors_are_a_single_line_that_states_the_remedy() {
         for (text, expected) in [
             ("debug: true\ncluster-cdir: 10.0.0.0/8\n", "unknown key `cluster-cdir`; did you mean `cluster-cidr`?"),
-            ("flannel-backend: vxlan\n", "`kybern config show --all` lists the keys"),
+            ("egress-selector-mode: agent\n", "`kybern config show --all` lists the keys"),
             ("tls-san:\n\t- a\n", "line 2 is indented with a tab; use spaces"),
             ("debug: true\nserver:https://a:6443\n", "line 2 must have the form `key: value`"),
             (

@@ -1,6 +1,7 @@
 //! The configuration: flags take precedence over the configuration file, which takes precedence over the defaults. All
 //! values are validated and typed.
 
+mod addons;
 mod addresses;
 mod admission;
 mod audit;
@@ -39,6 +40,7 @@ use components::{component_warnings, parse_components, skipped_components, split
 use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
+use kybern_node_agent::addons::AddonSettings;
 use kybern_node_agent::config::KUBELET_DIR;
 use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
 use kybern_raftstore::node::ElectionTiming;
@@ -145,6 +147,8 @@ pub struct AgentConfig {
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// File with registry settings.
     pub registries_file: PathBuf,
+    /// Settings for added runtimes, CNI plugins and credential providers.
+    pub addons: AddonSettings,
     /// Sysctls that pods may set in addition to the safe ones.
     pub unsafe_sysctls: Vec<String>,
     /// Directory of static pod manifests.
@@ -272,6 +276,7 @@ impl AgentConfig {
         let (file, config_path) = (file::read(&args.config)?, args.config.clone());
         let args = file::merge(&args, &file.agent)?;
         let warnings = unused::agent_warnings(&args, &file, &config_path)?;
+        let (addons, addon_warnings) = addons::resolve(&args)?;
         let resource_managers = resource_managers::resolve(&args)?;
         let image_verification =
             (args.image_pull_credentials_verification_policy, args.preloaded_images_verification_allowlist);
@@ -287,6 +292,7 @@ impl AgentConfig {
             token: args.token,
             upstream_dns: parse_upstream_dns(&args.upstream_dns)?,
             registries_file: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
+            addons,
             unsafe_sysctls: args.allowed_unsafe_sysctls,
             static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
@@ -315,9 +321,9 @@ impl AgentConfig {
             ),
             // As in Kubernetes, 0 turns a port off.
             kubelet_port: args.kubelet_port.filter(|port| *port > 0),
-            kube_proxy_healthz_port: args.kube_proxy_healthz_port.filter(|port| *port > 0),
+            kube_proxy_healthz_port: args.kube_proxy_healthz_port.filter(|port| *port > 0 && !args.disable_kube_proxy),
             disabled_components: parse_components(&disable)?,
-            warnings: [warnings, component_warnings(&disable)].concat(),
+            warnings: [warnings, addon_warnings, component_warnings(&disable)].concat(),
             telemetry: TelemetryConfig { debug: args.debug, otlp_endpoint: args.otlp_endpoint },
         })
     }

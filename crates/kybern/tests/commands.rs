@@ -39,6 +39,25 @@ fn commands_end_quietly_on_a_closed_pipe() {
 }
 
 #[test]
+fn ctr_and_crictl_get_the_agents_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("config.yaml");
+    std::fs::write(&config, "run-dir: /run/mine\n").unwrap();
+    for (tool, variables, expected) in [
+        ("ctr", "$CONTAINERD_NAMESPACE $CONTAINERD_ADDRESS", "k8s.io /run/mine/containerd.sock: images --help\n"),
+        ("crictl", "$CONTAINER_RUNTIME_ENDPOINT", "unix:///run/mine/containerd.sock: images --help\n"),
+    ] {
+        let run = || {
+            let mut command = kybern(&[tool, "images", "--help"]);
+            command.env("PATH", dir.path()).env("KYBERN_CONFIG_FILE", &config).output().unwrap()
+        };
+        assert!(stdout_and_stderr(&run()).1.contains(&format!("{tool} is not installed; ")));
+        write_program(&dir.path().join(tool), format!("#!/bin/sh\necho \"{variables}: $*\"\n")).unwrap();
+        assert_eq!(stdout_and_stderr(&run()).0, expected);
+    }
+}
+
+#[test]
 fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
     let dir = tempfile::tempdir().unwrap();
     let kubectl = dir.path().join("kubectl");

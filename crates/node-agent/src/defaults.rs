@@ -6,6 +6,12 @@ pub use kybern_node_images::pull_records::IMAGE_VERIFICATION_POLICY;
 pub const CGROUP_ROOT: &str = "kybern";
 /// The default of `--private-registry`.
 pub const REGISTRIES_FILE: &str = "/etc/kybern/registries.yaml";
+/// The default of `--containerd-config-dir`.
+pub const CONTAINERD_CONFIG_DIR: &str = "/etc/kybern/containerd.d";
+/// The default of `--snapshotter`.
+pub const SNAPSHOTTER: &str = "overlayfs";
+/// The default of `--default-runtime`.
+pub const DEFAULT_RUNTIME: &str = "runc";
 /// The default of `--pod-manifest-path`, relative to the data directory.
 pub const POD_MANIFEST_PATH: &str = "pod-manifests";
 /// The default of `--cpu-manager-policy`.

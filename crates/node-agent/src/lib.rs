@@ -9,6 +9,7 @@
 //! is labelled with a pod's UID belongs to that pod, even after a restart. Containers keep running when the agent or
 //! containerd stops. A pod's mounts, cgroups and files are removed with the pod, exactly once.
 
+pub mod addons;
 pub mod agent;
 pub mod api_connection;
 pub mod cgroup;

@@ -5,6 +5,7 @@
 mod support;
 
 use k8s_openapi::api::core::v1::ExecAction;
+use kybern_node_agent::addons::ContainerdSettings;
 use kybern_node_agent::cgroup::CgroupDriver;
 use kybern_node_agent::pods::handlers::{self, HandlerError, HandlerTarget};
 use kybern_node_agent::runtime::Runtime;
@@ -232,6 +233,8 @@ fn archives_in_a_directory_are_imported() {
         wait_for_import().await;
         let first_image = cri.image("test.local/first:1").await.expect("image").expect("the image exists");
         assert!(first_image.repo_digests.is_empty(), "only pulled images have digests: {first_image:?}");
+        let has_id_as_name = Importer::new(containerd.channel()).has_name(&first_image.id).await;
+        assert!(has_id_as_name, "containerd looks up the image of an image volume by its ID");
 
         // The second archive is compressed. It is written elsewhere and then moved, which is atomic.
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -253,6 +256,42 @@ fn archives_in_a_directory_are_imported() {
         cancel.cancel();
         task.await.expect("task");
         containerd.stop().await;
+    });
+}
+
+#[test]
+fn drop_in_files_are_merged_and_broken_ones_change_nothing() {
+    on_a_node("drop-ins", |paths, _| async move {
+        let dir = paths.data_dir().join("containerd.d");
+        std::fs::create_dir_all(&dir).expect("directory");
+        let settings = ContainerdSettings { drop_in_dir: Some(dir.clone()), ..ContainerdSettings::default() };
+        let (registries, cni) = (Registries::default(), paths.cni());
+        let read = |file: std::path::PathBuf| std::fs::read_to_string(file).expect("file");
+        let cri = "plugins.\"io.containerd.grpc.v1.cri\"";
+        let handler = format!("[{cri}.containerd.runtimes.mine]\nruntime_type = 'io.containerd.runc.v2'\n");
+        std::fs::write(dir.join("10-handler.toml"), handler).expect("file");
+        let mut containerd = Containerd::start_with(&paths, &registries, &settings, &cni).await.expect("containerd");
+        let mut dump = std::process::Command::new("containerd");
+        let dump = dump.arg("--config").arg(paths.containerd_config()).args(["config", "dump"]).output().expect("dump");
+        let dump = String::from_utf8_lossy(&dump.stdout);
+        for expected in ["runtimes.mine]", "runtimes.runc]", kybern_node_images::pause::IMAGE] {
+            assert!(dump.contains(expected), "{expected} is missing: {dump}");
+        }
+
+        let before = (read(paths.containerd_pid()), read(paths.containerd_config()));
+        std::fs::write(dir.join("20-broken.toml"), format!("[{cri}]\nenable_selinux = 'maybe'\n")).expect("file");
+        let error = Containerd::start_with(&paths, &registries, &settings, &cni).await.expect_err("a wrong type");
+        assert!(error.to_string().contains("20-broken.toml: containerd rejects the file: "), "{error}");
+        assert_eq!((read(paths.containerd_pid()), read(paths.containerd_config())), before);
+        containerd.cri().version().await.expect("containerd is still running");
+        containerd.stop().await;
+
+        let first_log = read(paths.containerd_log());
+        let settings = ContainerdSettings { snapshotter: "absent".into(), ..ContainerdSettings::default() };
+        let error = Containerd::start_with(&paths, &registries, &settings, &cni).await.expect_err("no snapshotter");
+        let error = error.to_string();
+        assert!(error.contains("its CRI plugin is not loaded") && error.contains("absent"), "{error}");
+        assert!(!first_log.is_empty() && read(paths.containerd_log()).starts_with(&first_log), "the log is kept");
     });
 }
 

@@ -123,7 +123,7 @@ impl From<DockerConfigEntry> for pb::AuthConfig {
 }
 
 /// Reduces a Docker config key to host and path, without the scheme and the API path that old clients add.
-fn normalize_key(key: &str) -> String {
+pub(crate) fn normalize_key(key: &str) -> String {
     let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let key = key.trim_end_matches("/v1").trim_end_matches("/v2").trim_end_matches('/');
     match key {
@@ -134,7 +134,7 @@ fn normalize_key(key: &str) -> String {
 
 /// Returns true if `scope` covers `image`. Each dot-separated part of the scope's host may contain `*`, and the scope's
 /// path must be a prefix of the image's path.
-fn matches_image(scope: &str, image: &str) -> bool {
+pub(crate) fn matches_image(scope: &str, image: &str) -> bool {
     let (host, path) = scope.split_once('/').unwrap_or((scope, ""));
     let (image_host, image_path) = image.split_once('/').unwrap_or((image, ""));
     let split_port =

@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod archive_dir;
 pub mod content_store;
+pub mod credential_providers;
 pub mod credentials;
 mod endpoint;
 pub mod gc;

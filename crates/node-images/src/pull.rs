@@ -1,5 +1,6 @@
 //! Image pulls: pull policies, backoff, and the waiting reasons for the pod's status.
 
+use super::credential_providers::CredentialProviders;
 use super::credentials::Keyring;
 use super::pull_records::{ImageAccess, PullRecords};
 use super::reference;
@@ -131,6 +132,7 @@ pub struct ImagePuller {
     clock: Arc<dyn Clock>,
     /// The node's own credentials.
     node_credentials: Registries,
+    providers: CredentialProviders,
     /// Records which credentials were used to pull each image on the node.
     records: Arc<PullRecords>,
     pulls: Mutex<HashMap<(String, String), PullState>>,
@@ -147,7 +149,14 @@ impl ImagePuller {
         node_credentials: Registries,
         records: Arc<PullRecords>,
     ) -> Self {
-        Self { runtime, clock, node_credentials, records, pulls: Mutex::default() }
+        let providers = CredentialProviders::default();
+        Self { runtime, clock, node_credentials, providers, records, pulls: Mutex::default() }
+    }
+
+    /// Sets the node's image credential providers.
+    #[must_use]
+    pub fn with_providers(self, providers: CredentialProviders) -> Self {
+        Self { providers, ..self }
     }
 
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
@@ -253,18 +262,32 @@ impl ImagePuller {
         ImageReadiness::Pulling { started: true }
     }
 
-    /// Returns the pod's credentials, followed by the node's. If there are none, returns one anonymous attempt.
+    /// Returns the pod's credentials, followed by those in the node's registry settings.
     fn attempts(&self, request: &PullRequest<'_>, full_name: &str) -> Vec<PullAttempt> {
         let pod_attempts = request.keyring.for_image(full_name).into_iter();
         let pod_attempts =
             pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::with_secret(credential.secret)));
         let node_auths = self.node_credentials.credentials(full_name).into_iter();
-        let mut attempts: Vec<PullAttempt> =
-            pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
+        pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect()
+    }
+
+    /// Pulls with `attempts`, followed by the providers' credentials. If there are none, pulls anonymously.
+    async fn pull_with_providers(&self, full_name: &str, mut attempts: Vec<PullAttempt>) -> Result<u64> {
+        let provided = self.providers.credentials(full_name, &*self.clock).await;
+        for auth in provided.auths {
+            let server_address = self.node_credentials.server_address(full_name);
+            attempts.push((Some(pb::AuthConfig { server_address, ..auth }), ImageAccess::all_pods()));
+        }
         if attempts.is_empty() {
             attempts.push((None, ImageAccess::all_pods()));
         }
-        attempts
+        let result = self.pull_and_record(full_name, attempts).await;
+        match (result, provided.failed_providers.first()) {
+            (Err(e), Some(name)) => {
+                Err(Error::Setup(format!("{e}; the credential provider {name} has failed, see the agent's log")))
+            }
+            (result, _) => result,
+        }
     }
 
     /// Tries each credential in order. Returns the image's ID, and the pods that may use the image given the credential
@@ -306,7 +329,7 @@ impl ImagePuller {
         last_backoff: Option<SignedDuration>,
     ) {
         let start = tokio::time::Instant::now();
-        let result = catch_panic("image pull", self.pull_and_record(&full_name, attempts)).await;
+        let result = catch_panic("image pull", self.pull_with_providers(&full_name, attempts)).await;
         let result = result.unwrap_or_else(|| {
             self.records.cancel_pull(&full_name);
             Err(Error::Setup("the agent failed; see its log".into()))

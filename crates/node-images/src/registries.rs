@@ -185,6 +185,12 @@ impl Registries {
         tls_for(registry).or_else(|| tls_for(WILDCARD))
     }
 
+    /// Returns the address of the registry that `image` names. The runtime sends a credential with this address to no
+    /// mirror.
+    pub(super) fn server_address(&self, image: &str) -> String {
+        self.endpoint(image.split('/').next().unwrap_or_default()).origin()
+    }
+
     /// Returns the credentials for `image`, which must be a full reference. The credentials for the registry's mirrors
     /// come first. Each credential names its host, so that the runtime never sends it to another host. A pull uses only
     /// one credential, so the caller tries them in order.

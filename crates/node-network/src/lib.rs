@@ -9,7 +9,7 @@
 //! used by local development clusters).
 //!
 //! Invariants:
-//! - A pod has no network access until the node has received the pod's network policies.
+//! - Unless network policies are turned off, a pod has no network access until the node has received its policies.
 //! - Rules, routes and the pods' links outlive the agent process, so pods stay connected while the agent restarts.
 //! - Other programs' tables are not changed, except for rules in iptables' FORWARD chain that accept pod traffic.
 
@@ -31,6 +31,6 @@ mod slice_index;
 mod teardown;
 
 pub use connection::ClusterConnection;
-pub use network::{NetworkConfig, NodeNetwork};
+pub use network::{NetworkConfig, NetworkOptions, NodeNetwork};
 pub use proxy::ProxyHealth;
 pub use teardown::remove_network;

@@ -30,7 +30,7 @@ pub async fn remove_network(dns: &[IpAddr]) -> io::Result<()> {
 /// Removes the tables, firewall rules, links and DNS addresses in the calling thread's network namespace.
 async fn remove_rules_and_links(dns: &[IpAddr]) -> io::Result<()> {
     let steps = [
-        remove_tables().await,
+        remove_tables(&TABLES).await,
         firewall::stop_accepting_pod_traffic().await,
         remove_links().await,
         remove_loopback_addresses(dns).await,
@@ -38,13 +38,17 @@ async fn remove_rules_and_links(dns: &[IpAddr]) -> io::Result<()> {
     steps.into_iter().collect()
 }
 
-async fn remove_tables() -> io::Result<()> {
+/// Removes those of Kybern's tables that have one of these names, in all families.
+pub(crate) async fn remove_tables(names: &[&str]) -> io::Result<()> {
     let listing = match Command::new("nft").args(["list", "tables"]).output().await {
         // The agent needs nft. If it is not installed, no agent can have created tables on this machine.
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         listing => listing?,
     };
-    for table in own_tables(&String::from_utf8_lossy(&listing.stdout)) {
+    let listing = String::from_utf8_lossy(&listing.stdout);
+    let mut tables = own_tables(&listing);
+    tables.retain(|[_, name]| names.contains(name));
+    for table in tables {
         let output = Command::new("nft").args(["delete", "table"]).args(table).output().await?;
         if !output.status.success() {
             let reason = String::from_utf8_lossy(&output.stderr);
@@ -65,10 +69,13 @@ fn own_tables(listing: &str) -> Vec<[&str; 2]> {
     tables.collect()
 }
 
-async fn remove_links() -> io::Result<()> {
+/// Removes the bridge, the overlay's device and the pods' links.
+pub(crate) async fn remove_links() -> io::Result<()> {
     let links = Links::open()?;
-    for link in links.list().await?.iter().filter(|link| is_own_link(&link.name)) {
-        links.delete(&link.name).await?;
+    for link in links.list().await? {
+        if is_own_link(&link.name) {
+            links.delete(&link.name).await?;
+        }
     }
     Ok(())
 }
@@ -164,6 +171,8 @@ mod tests {
             for table in ["kybern", "theirs"] {
                 Command::new("nft").args(["add", "table", "ip", table]).status().await?;
             }
+            remove_tables(&[policy::TABLE]).await?;
+            assert!(Command::new("nft").args(["list", "table", "ip", "kybern"]).output().await?.status.success());
             // The second time, there is nothing left to remove.
             remove_rules_and_links(&[dns]).await?;
             remove_rules_and_links(&[dns]).await?;

@@ -78,6 +78,7 @@ pub fn check_settings(settings: &AgentConfig) -> Result<()> {
     settings.labels.iter().try_for_each(|(key, value)| check_node_label(key, value))?;
     config.taints.iter().try_for_each(|taint| check_key_and_value("node-taint", &taint.key, &taint.value))?;
     Registries::load(&config.registries_file)?;
+    kybern_node_agent::addons::check(&config)?;
     Ok(())
 }
 
@@ -136,6 +137,7 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     config.upstream_dns.clone_from(&settings.upstream_dns);
     config.unsafe_sysctls.clone_from(&settings.unsafe_sysctls);
     config.registries_file.clone_from(&settings.registries_file);
+    config.addons.clone_from(&settings.addons);
     config.static_pod_path.clone_from(&settings.static_pod_path);
     config.system_reserved =
         settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;

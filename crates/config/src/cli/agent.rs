@@ -56,12 +56,45 @@ pub struct AgentArgs {
     /// Socket of a container runtime (CRI) to use instead of starting containerd
     #[arg(long)]
     pub runtime_endpoint: Option<PathBuf>,
+    #[arg(long, value_name = "DIR")]
+    #[arg(help = defaults::help(
+        "Directory of *.toml files that are merged into containerd's configuration",
+        defaults::CONTAINERD_CONFIG_DIR
+    ))]
+    pub containerd_config_dir: Option<PathBuf>,
+    #[arg(long)]
+    #[arg(help = defaults::help("Snapshotter of containerd, such as native, zfs or btrfs", defaults::SNAPSHOTTER))]
+    pub snapshotter: Option<String>,
+    #[arg(long, value_name = "HANDLER")]
+    #[arg(help = defaults::help("Runtime handler for pods without a RuntimeClass", defaults::DEFAULT_RUNTIME))]
+    pub default_runtime: Option<String>,
+    /// The built-in pod network: vxlan, or none to use another CNI plugin [default: vxlan]
+    #[arg(long, value_name = "BACKEND")]
+    pub flannel_backend: Option<String>,
+    /// Directory of CNI configurations to share with other plugins, usually /etc/cni/net.d
+    #[arg(long, value_name = "DIR")]
+    pub cni_conf_dir: Option<PathBuf>,
+    /// Directory of CNI programs to share with other plugins, usually /opt/cni/bin
+    #[arg(long, value_name = "DIR")]
+    pub cni_bin_dir: Option<PathBuf>,
+    /// Do not enforce NetworkPolicies on this node
+    #[arg(long)]
+    pub disable_network_policy: bool,
+    /// Leave Services to other software, such as kube-proxy or Cilium
+    #[arg(long)]
+    pub disable_kube_proxy: bool,
     /// DNS server for names outside the cluster; `none` refuses such queries [default: the servers in /etc/resolv.conf]
     #[arg(long)]
     pub upstream_dns: Vec<String>,
     #[arg(long)]
     #[arg(help = defaults::help("File with registry mirrors, CAs and credentials", defaults::REGISTRIES_FILE))]
     pub private_registry: Option<PathBuf>,
+    /// File with a CredentialProviderConfig as for the kubelet, or a directory of such files
+    #[arg(long, value_name = "PATH")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Directory with the programs of the image credential providers
+    #[arg(long, value_name = "DIR")]
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Sysctls that pods may set in addition to the safe ones, such as kernel.msg*
     #[arg(long, value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Vec<String>,

@@ -99,6 +99,20 @@ pub enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// Run this machine's crictl with the socket of the agent's container runtime
+    #[command(disable_help_flag = true)]
+    Crictl {
+        /// Arguments to pass to crictl
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+    /// Run this machine's ctr with the socket of the agent's containerd, in the namespace of pods
+    #[command(disable_help_flag = true)]
+    Ctr {
+        /// Arguments to pass to ctr
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Print a completion script for a shell, for example: source <(kybern completion bash)
     Completion {
         /// Shell

@@ -1,7 +1,7 @@
 //! `kybern doctor`: diagnoses problems with the cluster and its network, and checks the security of this server.
 
 use super::hardening;
-use super::net::{FAIL, check_network};
+use super::net::{FAIL, SKIP, check_network};
 use anyhow::{Result, bail};
 use kybern_config::cli::DoctorArgs;
 use kybern_health::{ClusterState, find_problems};
@@ -40,8 +40,11 @@ fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
         return Ok(problems.len());
     }
     let mut failures = check_network(&args.kubeconfig, None)?;
+    let skipped_count = failures.iter().filter(|line| line.starts_with(SKIP)).count();
     failures.retain(|line| line.starts_with(FAIL));
-    if failures.is_empty() {
+    if skipped_count > 0 {
+        println!("{SKIP}  {:<12} nodes that use another CNI plugin are not checked", "network");
+    } else if failures.is_empty() {
         println!("pass  {:<12} pods on every node can reach pods, Services and DNS", "network");
     }
     failures.iter().for_each(|line| println!("{line}"));

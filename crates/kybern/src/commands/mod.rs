@@ -13,6 +13,7 @@ mod migration;
 mod net;
 mod recover;
 mod rotate;
+mod runtime_tools;
 mod server;
 mod service;
 mod snapshot;
@@ -58,6 +59,8 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         Command::SupportBundle(args) => support_bundle::run(&args),
         Command::Net(command) => net::run(command),
         Command::Kubectl { arguments } => kubectl::run(&arguments),
+        Command::Crictl { arguments } => runtime_tools::run(&runtime_tools::CRICTL, &arguments),
+        Command::Ctr { arguments } => runtime_tools::run(&runtime_tools::CTR, &arguments),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kybern", &mut script);

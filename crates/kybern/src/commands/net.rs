@@ -10,6 +10,7 @@ use kybern_client::http::HttpTransport;
 use kybern_client::transport::Resource;
 use kybern_config::cli::NetCommand;
 use kybern_json::Value;
+use kybern_node_network::netcheck::OTHER_PLUGIN;
 use kybern_support::defaults;
 use kybern_support::kubeconfig::KubeconfigPaths;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
@@ -53,6 +54,8 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
 
 /// The prefix of each output line that reports a failed check.
 pub(super) const FAIL: &str = "FAIL";
+/// The prefix of the line for a node that cannot be checked.
+pub(super) const SKIP: &str = "skip";
 /// The prefix of every DNS check's description.
 const DNS_PREFIX: &str = "DNS for ";
 const DNS_PORT: u16 = 53;
@@ -229,6 +232,10 @@ fn format_report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], all_result
         lines.extend(checked_node.problems.iter().map(|problem| format!("{FAIL}  {node}: {problem}")));
         let errors = match checked_node.addresses.as_ref().map_err(Clone::clone).and(results) {
             Ok(errors) => errors,
+            Err(e) if e.contains(OTHER_PLUGIN) => {
+                lines.push(format!("{SKIP}  {node}: {OTHER_PLUGIN}"));
+                continue;
+            }
             Err(e) => {
                 lines.push(format!("{FAIL}  {node}: cannot check the network: {e}; see the log of the node's agent"));
                 continue;

@@ -184,6 +184,7 @@ impl Agent {
             plugin_dirs: paths.cni(),
             program,
             external_runtime: self.config.runtime_endpoint.is_some(),
+            options: self.config.addons.network.clone(),
             upstream: self.config.upstream_dns.as_deref().map(Upstream::from_addresses),
             check: components.net_check.clone(),
             proxy_health: ProxyHealth::new(
@@ -392,7 +393,7 @@ impl Agent {
         let puller = ImagePuller::new(runtime, clock, components.registry_credentials, components.pull_records);
         PodContext {
             paths: self.config.paths(),
-            puller: Arc::new(puller),
+            puller: Arc::new(puller.with_providers(components.credential_providers)),
             cgroups: node.cgroups.clone(),
             references: ReferenceManager::new(Arc::new(components.api.clone()), checkpoints.clone(), cancel.clone()),
             checkpoints,

@@ -31,6 +31,7 @@ use kybern_api::net::ClusterCidrs;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::Writer;
+use kybern_node_images::credential_providers::CredentialProviders;
 use kybern_node_images::pull_records::PullRecords;
 use kybern_node_images::registries::Registries;
 use kybern_node_images::rewrite::Rewriter;
@@ -123,6 +124,7 @@ impl Agent {
         self.prepare_machine()?;
         let policies = self.resource_policies()?;
         let registries = Registries::load(&self.config.registries_file)?;
+        let credential_providers = self.config.addons.load_credential_providers()?;
         let mirror = if self.config.share_images { Some(PeerMirror::bind(self.ids.uid()).await?) } else { None };
         let rewriter = Rewriter::bind(&registries).await?;
         let registries = registries
@@ -162,6 +164,7 @@ impl Agent {
             connect: tls_connect(tls_config),
             runtime: engine.runtime(),
             registry_credentials: engine.registries_for_pulls(registries),
+            credential_providers,
             pull_records: self.pull_records(),
             api,
             node_tls,
@@ -220,6 +223,7 @@ impl Agent {
             node: self.config.name.clone(),
             address: self.config.node_ip,
             plugin_dirs: self.config.paths().cni(),
+            has_pod_network: self.config.addons.network.pod_network,
             pod_cidrs: self.networks.pod_cidrs,
             backend: self.networks.backend,
             dns: self.config.cluster_dns.clone(),
@@ -382,6 +386,8 @@ struct Components {
     cgroup_driver: CgroupDriver,
     /// The node's own credentials for registries.
     registry_credentials: Registries,
+    /// The programs that provide further credentials.
+    credential_providers: CredentialProviders,
     /// Records which credentials were used to pull each image on the node.
     pull_records: Arc<PullRecords>,
     /// Reports the node's resource usage.

@@ -99,7 +99,8 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
         result = &mut creation => result,
         () = set_up_volumes_early(worker, pod) => creation.await,
     };
-    result?;
+    let is_managed = context.config.runtime_endpoint.is_none();
+    result.map_err(|e| if is_managed { crate::runtime::handlers::add_remedy(e, &handler) } else { e })?;
     if context.cgroups.uses_systemd() {
         context.cgroups.ensure(&cgroup, &limits)?;
     }

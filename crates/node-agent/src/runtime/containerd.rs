@@ -4,13 +4,15 @@
 //! Containers survive the death of containerd and of the agent: each sandbox has its own shim process, and the next
 //! containerd with the same state directory finds them.
 
-use super::Runtime;
+use super::containerd_config::{self, ContainerdSettings};
+use super::{Runtime, drop_ins};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::tail::tail;
 use kybern_node_images::import::Importer;
 use kybern_node_images::pause;
 use kybern_node_images::registries::Registries;
+use kybern_node_network::cni::PluginDirs;
 use kybern_node_runtime::cri::{self, CriClient};
 use kybern_node_runtime::events::{self, ContainerEvent, RuntimeEvent};
 use kybern_node_support::private_file;
@@ -18,7 +20,7 @@ use kybern_wire::containerd::services::version::v1::version_client::VersionClien
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::OpenOptions;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +39,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The size in bytes above which the log is truncated.
 const MAX_LOG_BYTES: u64 = 64 << 20;
-/// The number of bytes to read from the end of the log to find its last line.
-const LOG_TAIL_BYTES: u64 = 16 << 10;
+/// The number of bytes to read from the end of the log to find the cause of a failed start.
+const LOG_TAIL_BYTES: u64 = 64 << 10;
 /// Directories to search for programs, in addition to PATH.
 const PROGRAM_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin"];
 
@@ -59,6 +61,8 @@ pub struct Containerd {
     channel: Channel,
     /// The child process. `None` for an adopted containerd, which is not a child of the agent.
     child: Option<Child>,
+    /// The size of the log when containerd was last started. Earlier lines are from other processes.
+    log_start: u64,
     /// True once the node has started to use containerd. From then on, containerd outlives the agent.
     is_in_use: bool,
 }
@@ -75,13 +79,27 @@ impl Drop for Containerd {
 }
 
 impl Containerd {
-    /// Starts containerd, or adopts one that is already running with this node's configuration. Changed registry
-    /// settings need no restart, because containerd rereads them for each pull.
+    /// Like [`Self::start_with`], but with the default settings.
     ///
     /// # Errors
-    /// When runc or containerd is not installed, the agent does not run as root, or containerd does not start. In the
-    /// last case, the error contains the last line of containerd's log.
+    /// When containerd does not start.
     pub async fn start(paths: &Paths, registries: &Registries) -> Result<Self> {
+        Self::start_with(paths, registries, &ContainerdSettings::default(), &paths.cni()).await
+    }
+
+    /// Starts containerd, or adopts one that is already running with this node's configuration. Changed registry
+    /// settings need no restart, because containerd rereads them for each pull. `cni` has the directories in which
+    /// containerd looks for CNI plugins.
+    ///
+    /// # Errors
+    /// When runc or containerd is not installed, the agent does not run as root, a drop-in file is invalid, or
+    /// containerd does not start. An invalid file does not affect a running containerd.
+    pub async fn start_with(
+        paths: &Paths,
+        registries: &Registries,
+        settings: &ContainerdSettings,
+        cni: &PluginDirs,
+    ) -> Result<Self> {
         if !nix::unistd::geteuid().is_root() {
             return Err(Error::NotRoot);
         }
@@ -93,8 +111,14 @@ impl Containerd {
         }
         registries.write_hosts_dir(&paths.registry_hosts())?;
         let channel = cri::channel(&paths.containerd_socket())?;
-        let mut containerd = Self { paths: paths.clone(), program, channel, child: None, is_in_use: false };
-        containerd.write_config(&containerd_config(paths, &Privileges::detect())).await?;
+        let mut containerd =
+            Self { paths: paths.clone(), program, channel, child: None, log_start: 0, is_in_use: false };
+        let base = containerd_config::generate(paths, settings, cni);
+        let mut steps = drop_ins::apply(&base, settings.drop_in_dir.as_deref())?;
+        for step in &steps {
+            containerd.validate(step).await?;
+        }
+        containerd.write_config(&steps.pop().map_or(base, |step| step.text)).await?;
         if containerd.running_pid().is_some() {
             tracing::info!("adopting the running containerd");
         } else {
@@ -102,6 +126,26 @@ impl Containerd {
         }
         containerd.wait_until_ready().await?;
         Ok(containerd)
+    }
+
+    /// Has containerd decode a configuration without starting, which finds values of the wrong type.
+    async fn validate(&self, config: &drop_ins::MergedConfig) -> Result<()> {
+        let dir = self.paths.containerd_state();
+        let file = tempfile::NamedTempFile::new_in(&dir).map_err(Error::file("create a file in", &dir))?;
+        std::fs::write(file.path(), &config.text).map_err(Error::file("write", file.path()))?;
+        let mut command = Command::new(&self.program);
+        command.arg("--config").arg(file.path()).args(["config", "dump"]).stdin(Stdio::null()).kill_on_drop(true);
+        let output = tokio::time::timeout(START_TIMEOUT, command.output()).await.map_err(std::io::Error::from);
+        let output = output.flatten().map_err(Error::file("run", &self.program))?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let cause = last_line(&stderr).trim_start_matches("containerd: ");
+        // A leading `(line, column): ` refers to the merged file, which the user never sees.
+        let cause = cause.strip_prefix('(').and_then(|rest| rest.split_once("): ")).map_or(cause, |(_, rest)| rest);
+        let reason = format!("containerd rejects the file: {cause}; correct or remove the file");
+        Err(Error::Settings { path: config.file.display().to_string(), reason })
     }
 
     /// Writes the configuration. If it has changed, stops a running containerd, because containerd only reads its
@@ -221,9 +265,12 @@ impl Containerd {
         // With a stale socket, the first connection would fail instead of waiting.
         let _ = std::fs::remove_file(self.paths.containerd_socket());
         let log_path = self.paths.containerd_log();
-        // Use append mode, so that containerd writes at the start of the file again after the log is truncated.
+        truncate_log(&self.paths);
+        // Append mode keeps the cause of a crash, and makes containerd write at the start of the file again after the
+        // log is truncated.
         let log = OpenOptions::new().create(true).append(true).open(&log_path);
-        let log = log.and_then(|log| log.set_len(0).map(|()| log)).map_err(Error::file("create", &log_path))?;
+        let log = log.map_err(Error::file("create", &log_path))?;
+        self.log_start = log.metadata().map_or(0, |metadata| metadata.len());
         let stderr = log.try_clone().map_err(Error::file("open", &log_path))?;
         let child = Command::new(&self.program)
             .arg("--config")
@@ -257,20 +304,60 @@ impl Containerd {
         let mut delay = Duration::from_millis(5);
         loop {
             let mut client = VersionClient::new(self.channel());
-            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(5), client.version(())).await
-                && self.cri().version().await.is_ok()
-            {
-                return Ok(());
+            if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(5), client.version(())).await {
+                match self.cri().version().await {
+                    Ok(_) => return Ok(()),
+                    // containerd keeps running without a plugin that has failed to load.
+                    Err(Error::Runtime { code: tonic::Code::Unimplemented, .. }) => {
+                        return Err(self.start_error(StartFailure::NoCri));
+                    }
+                    Err(_) => {}
+                }
             }
             let has_exited = match &mut self.child {
                 Some(child) => matches!(child.try_wait(), Ok(Some(_)) | Err(_)),
                 None => self.running_pid().is_none(),
             };
             if has_exited || tokio::time::Instant::now() > deadline {
-                return Err(Error::RuntimeStart(last_line(&self.paths.containerd_log())));
+                return Err(self.start_error(if has_exited { StartFailure::Exited } else { StartFailure::TimedOut }));
             }
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(Duration::from_millis(200));
+        }
+    }
+
+    fn start_error(&self, failure: StartFailure) -> Error {
+        let log = self.paths.containerd_log();
+        let size = std::fs::metadata(&log).map_or(0, |metadata| metadata.len());
+        // The log may have been truncated since the start.
+        let output = tail(&log, size.checked_sub(self.log_start).unwrap_or(size).min(LOG_TAIL_BYTES));
+        Error::RuntimeStart(format!("{} (log: {})", failure.describe(&output), log.display()))
+    }
+}
+
+/// The way in which a start of containerd failed.
+#[derive(Debug, Clone, Copy)]
+enum StartFailure {
+    Exited,
+    TimedOut,
+    /// containerd is running, but does not serve CRI.
+    NoCri,
+}
+
+impl StartFailure {
+    /// Returns the cause, given containerd's output since its start.
+    fn describe(self, output: &str) -> String {
+        match self {
+            Self::Exited => last_line(output).into(),
+            Self::TimedOut => format!(
+                "it is not ready after {} s; check whether the machine or its disk is overloaded",
+                START_TIMEOUT.as_secs()
+            ),
+            Self::NoCri => {
+                let line = output.lines().rfind(|line| line.contains("failed to load plugin") && line.contains(".cri"));
+                let cause = line.map_or("it is disabled", |line| line.split_once("error=").map_or(line, |(_, e)| e));
+                format!("its CRI plugin is not loaded: {cause}; check --snapshotter and the drop-in files")
+            }
         }
     }
 }
@@ -287,11 +374,9 @@ async fn wait_for_exit(pid: Pid) {
     }
 }
 
-/// Returns the last line of containerd's log, which usually has the reason for its exit.
-fn last_line(log: &Path) -> String {
-    let text = tail(log, LOG_TAIL_BYTES);
-    let line = text.lines().rfind(|l| !l.trim().is_empty()).unwrap_or("no output");
-    format!("{line} (log: {})", log.display())
+/// Returns the last line of containerd's output, which usually has the reason for its exit.
+fn last_line(output: &str) -> &str {
+    output.lines().rfind(|l| !l.trim().is_empty()).unwrap_or("no output")
 }
 
 /// Truncates containerd's log if it is too large. An external runtime has no such log.
@@ -310,136 +395,9 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
     dirs.map(|d| d.join(name)).find(|p| p.is_file())
 }
 
-/// The privileges of this process that affect containerd's configuration.
-#[derive(Debug, Clone, Copy)]
-struct Privileges {
-    /// True if the process may lower oom_score_adj (CAP_SYS_RESOURCE).
-    can_lower_oom_score: bool,
-    /// True if the process may create cgroups.
-    can_create_cgroups: bool,
-}
-
-impl Privileges {
-    fn detect() -> Self {
-        const CAP_SYS_RESOURCE: u32 = 24;
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let effective_capabilities = status
-            .lines()
-            .find_map(|l| l.strip_prefix("CapEff:"))
-            .and_then(|v| u64::from_str_radix(v.trim(), 16).ok())
-            .unwrap_or(0);
-        Self {
-            can_lower_oom_score: effective_capabilities >> CAP_SYS_RESOURCE & 1 == 1,
-            can_create_cgroups: crate::cgroup::is_writable(),
-        }
-    }
-}
-
-/// Returns containerd's configuration. All of containerd's files are below the node's directories, so several nodes can
-/// share a machine.
-///
-/// All releases since 1.6 support configuration version 2. The CNI plugin directory is set as both `bin_dir` and
-/// `bin_dirs` (new in 2.1); each release uses the key that it supports.
-fn containerd_config(paths: &Paths, privileges: &Privileges) -> String {
-    format!(
-        r#"version = 2
-root = {root}
-state = {state}
-disabled_plugins = [
-  "io.containerd.internal.v1.restart",
-  "io.containerd.internal.v1.tracing",
-  "io.containerd.tracing.processor.v1.otlp",
-  "io.containerd.snapshotter.v1.aufs",
-  "io.containerd.snapshotter.v1.btrfs",
-  "io.containerd.snapshotter.v1.devmapper",
-  "io.containerd.snapshotter.v1.zfs",
-]
-
-[grpc]
-  address = {socket}
-
-[plugins."io.containerd.internal.v1.opt"]
-  path = {opt}
-
-[plugins."io.containerd.nri.v1.nri"]
-  socket_path = {nri_socket}
-  plugin_path = {nri_plugins}
-  plugin_config_path = {nri_conf}
-
-{cri}"#,
-        root = quote(paths.containerd_root()),
-        state = quote(paths.containerd_state()),
-        socket = quote(paths.containerd_socket()),
-        opt = quote(paths.containerd_root().join("opt")),
-        nri_socket = quote(paths.nri_socket()),
-        nri_plugins = quote(paths.nri_dir().join("plugins")),
-        nri_conf = quote(paths.nri_dir().join("conf.d")),
-        cri = cri_config(paths, privileges),
-    )
-}
-
-/// Returns the configuration of containerd's CRI plugin.
-fn cri_config(paths: &Paths, privileges: &Privileges) -> String {
-    let cdi_dirs: Vec<String> = paths.cdi_dirs().into_iter().map(quote).collect();
-    // `cdi_spec_dirs` is only needed if the node has a private CDI directory. Otherwise the list equals containerd's
-    // default.
-    let cdi_dirs = paths.own_cdi_dir().map(|_| format!("  cdi_spec_dirs = [{}]\n", cdi_dirs.join(", ")));
-    format!(
-        r#"[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "{pause}"
-  stream_server_address = "127.0.0.1"
-  stream_server_port = "0"
-  netns_mounts_under_state_dir = true
-  enable_cdi = true
-{cdi_dirs}  restrict_oom_score_adj = {restrict}
-  disable_cgroup = {no_cgroup}
-  disable_apparmor = {no_apparmor}
-
-  [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = {cni_bin}
-    bin_dirs = [{cni_bin}]
-    conf_dir = {cni_conf}
-
-  [plugins."io.containerd.grpc.v1.cri".registry]
-    config_path = {registries}
-
-  [plugins."io.containerd.grpc.v1.cri".containerd]
-    snapshotter = "overlayfs"
-    discard_unpacked_layers = false
-"#,
-        pause = pause::IMAGE,
-        cdi_dirs = cdi_dirs.unwrap_or_default(),
-        restrict = !privileges.can_lower_oom_score,
-        no_cgroup = !privileges.can_create_cgroups,
-        no_apparmor = !Path::new("/sys/kernel/security/apparmor").exists(),
-        cni_bin = quote(paths.cni_bin()),
-        cni_conf = quote(paths.cni_conf()),
-        registries = quote(paths.registry_hosts()),
-    )
-}
-
-/// Returns a path as a TOML string.
-fn quote(path: PathBuf) -> String {
-    format!("{:?}", path.display().to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn configuration_keeps_everything_in_the_nodes_directories() {
-        let paths = Paths::new(Path::new("/data/n1"), Path::new("/run/n1"));
-        let text = containerd_config(&paths, &Privileges { can_lower_oom_score: false, can_create_cgroups: true });
-        let paths: Vec<&str> = text.split('"').filter(|part| part.starts_with('/')).collect();
-        assert!(paths.iter().all(|p| p.starts_with("/data/n1/") || p.starts_with("/run/n1/")), "{paths:?}");
-        assert!(paths.contains(&"/run/n1/nri.sock"), "plugins of another runtime must not connect to this one");
-        assert!(text.contains("restrict_oom_score_adj = true") && text.contains("disable_cgroup = false"));
-        assert!(text.contains("netns_mounts_under_state_dir = true"));
-        // containerd 2.1 renamed `bin_dir` to `bin_dirs`, and later releases no longer accept credentials in this file.
-        assert!(text.contains("\n    bin_dir = ") && text.contains("\n    bin_dirs = ["), "{text}");
-        assert!(text.contains("config_path = ") && !text.contains("registry.configs"), "{text}");
-    }
 
     #[test]
     fn a_large_log_is_truncated() {
@@ -459,10 +417,11 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_of_the_log_is_returned() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("log");
-        std::fs::write(&log, "starting\naddress already in use\n\n").unwrap();
-        assert!(last_line(&log).starts_with("address already in use (log: "));
+    fn a_failed_start_is_reported_with_its_cause() {
+        assert_eq!(StartFailure::Exited.describe("starting\naddress already in use\n\n"), "address already in use");
+        let output = "msg=\"failed to load plugin io.containerd.grpc.v1.cri\" error=\"no zfs\"\nsuccessfully booted\n";
+        assert!(StartFailure::NoCri.describe(output).starts_with("its CRI plugin is not loaded: \"no zfs\"; "));
+        let message = StartFailure::TimedOut.describe(output);
+        assert!(message.contains("not ready after 30 s") && !message.contains("booted"), "{message}");
     }
 }

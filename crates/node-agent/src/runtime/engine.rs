@@ -30,7 +30,9 @@ impl ContainerEngine {
             cri.version().await?;
             return Ok(Self::External(Box::new(cri)));
         }
-        let containerd = Containerd::start(&config.paths(), registries).await?;
+        let (paths, addons) = (config.paths(), &config.addons);
+        let cni = addons.network.shared_dirs.clone().unwrap_or_else(|| paths.cni());
+        let containerd = Containerd::start_with(&paths, registries, &addons.containerd, &cni).await?;
         containerd.ensure_pause_image().await?;
         Ok(Self::Managed(Box::new(containerd)))
     }

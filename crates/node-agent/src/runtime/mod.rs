@@ -1,7 +1,10 @@
 //! Runs or finds the node's container runtime. The interface to it is in [`kybern_node_runtime`].
 
 pub mod containerd;
+pub mod containerd_config;
+mod drop_ins;
 pub mod engine;
+pub mod handlers;
 pub mod leaked_shims;
 
 pub use kybern_node_runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};

@@ -72,6 +72,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
         address: [10, 0, 0, 2].into(),
         plugin_dirs: PluginDirs { bin_dir: "/nonexistent".into(), conf_dir: "/nonexistent".into() },
         pod_cidrs: "10.42.0.0/16".parse().expect("a CIDR"),
+        has_pod_network: true,
         backend: Backend::Vxlan,
         dns: Vec::new(),
         domain: "cluster.local".into(),

@@ -120,7 +120,7 @@ esac
 "#;
 
 /// The name of the configuration file.
-const CONFIG_FILE: &str = "10-kybern.conflist";
+pub(super) const CONFIG_FILE: &str = "10-kybern.conflist";
 
 /// The directories in which the runtime looks for plugins and their configuration.
 #[derive(Debug, Clone)]
@@ -129,6 +129,13 @@ pub struct PluginDirs {
     pub bin_dir: PathBuf,
     /// The directory that holds the network configuration.
     pub conf_dir: PathBuf,
+}
+
+impl PluginDirs {
+    /// Returns the directories that runtimes and other plugins use by default.
+    pub fn standard() -> Self {
+        Self { bin_dir: "/opt/cni/bin".into(), conf_dir: "/etc/cni/net.d".into() }
+    }
 }
 
 /// Installs the plugin as a symlink to `program`, the Kybern binary, and writes the network configuration atomically.

@@ -1,26 +1,32 @@
-//! Installs the pod network's CNI plugin and configuration for a container runtime that the agent did not start.
+//! Installs the pod network's CNI plugin and configuration in directories that other programs use too: those of a
+//! container runtime that the agent did not start, or those that the user shares with other CNI plugins.
 
 use super::PluginDirs;
-use std::ffi::OsStr;
+use super::config::CONFIG_FILE;
+use kybern_json::Value;
+use kybern_node_support::private_file::is_content_lost;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 
-/// The directories in which runtimes look for network configurations and for plugins by default.
-const DEFAULT_DIRS: [&str; 2] = ["/etc/cni/net.d", "/opt/cni/bin"];
-/// The name of the installed configuration. It starts with `00`, because runtimes use the first configuration in
-/// alphabetical order.
-const CONFIG_FILE: &str = "00-kybern.conflist";
+/// The name of the configuration for an external runtime. It starts with `00`, because runtimes use the first
+/// configuration in alphabetical order. In shared directories, it keeps its usual name, so that `00-multus.conf` can
+/// precede it.
+const FIRST_CONFIG_FILE: &str = "00-kybern.conflist";
 
-/// Whenever the pod network becomes ready, copies its plugins and configuration from the agent's directories to the
-/// default directories, where the runtime finds them.
-pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<bool>) {
-    let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
-    let runtime_dirs = PluginDirs { conf_dir, bin_dir };
+/// Whenever the pod network becomes ready, copies its plugins and configuration from the agent's directories to
+/// `shared_dirs`, or else to the standard directories.
+pub async fn publish_network(
+    agent_dirs: PluginDirs,
+    shared_dirs: Option<PluginDirs>,
+    mut ready: watch::Receiver<bool>,
+) {
+    let name = if shared_dirs.is_some() { CONFIG_FILE } else { FIRST_CONFIG_FILE };
+    let runtime_dirs = shared_dirs.unwrap_or_else(PluginDirs::standard);
     loop {
         if *ready.borrow_and_update()
-            && let Err(e) = copy_network_config(&agent_dirs, &runtime_dirs)
+            && let Err(e) = copy_network_config(&agent_dirs, &runtime_dirs, name)
         {
             tracing::error!("cannot install the pod network for the container runtime: {e}");
         }
@@ -30,14 +36,13 @@ pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<
     }
 }
 
-/// Removes the files that the agent installed in the default directories. Plugins that other programs installed are
-/// kept.
+/// Removes the files that the agent installed in `shared_dirs`, or else in the standard directories. Plugins that other
+/// programs installed are kept.
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
-pub fn unpublish_network(agent_dirs: &PluginDirs) -> io::Result<()> {
-    let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
-    remove_network_config(agent_dirs, &PluginDirs { conf_dir, bin_dir })
+pub fn unpublish_network(agent_dirs: &PluginDirs, shared_dirs: Option<&PluginDirs>) -> io::Result<()> {
+    remove_network_config(agent_dirs, shared_dirs.unwrap_or(&PluginDirs::standard()))
 }
 
 fn remove_network_config(agent_dirs: &PluginDirs, runtime_dirs: &PluginDirs) -> io::Result<()> {
@@ -46,13 +51,16 @@ fn remove_network_config(agent_dirs: &PluginDirs, runtime_dirs: &PluginDirs) -> 
         let installed = runtime_dirs.bin_dir.join(plugin.file_name()?);
         is_copy(&plugin, &installed).then_some(installed)
     });
-    for file in plugins.chain([runtime_dirs.conf_dir.join(CONFIG_FILE)]) {
-        match std::fs::remove_file(&file) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(file_error("remove", &file)(e)),
-            _ => {}
-        }
+    let configs = [FIRST_CONFIG_FILE, CONFIG_FILE].map(|name| runtime_dirs.conf_dir.join(name));
+    plugins.chain(configs).try_for_each(|file| remove_if_exists(&file))
+}
+
+fn remove_if_exists(file: &Path) -> io::Result<()> {
+    // On a read-only file system, even the removal of a missing file fails.
+    if file.symlink_metadata().is_err() {
+        return Ok(());
     }
-    Ok(())
+    std::fs::remove_file(file).map_err(file_error("remove", file))
 }
 
 /// Returns true if both paths are links to the same file, or files with the same content.
@@ -67,7 +75,7 @@ fn is_copy(first: &Path, second: &Path) -> bool {
     }
 }
 
-fn copy_network_config(from: &PluginDirs, to: &PluginDirs) -> io::Result<()> {
+fn copy_network_config(from: &PluginDirs, to: &PluginDirs, config_name: &str) -> io::Result<()> {
     for dir in [&to.bin_dir, &to.conf_dir] {
         std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     }
@@ -81,11 +89,36 @@ fn copy_network_config(from: &PluginDirs, to: &PluginDirs) -> io::Result<()> {
             Err(_) => write_atomically(&target, |temp_file| std::fs::copy(&plugin, temp_file).map(drop))?,
         }
     }
-    let configs = list_dir(&from.conf_dir)?.into_iter().filter(|file| file.extension() == Some(OsStr::new("conflist")));
-    for file in configs {
-        write_atomically(&to.conf_dir.join(CONFIG_FILE), |temp_file| std::fs::copy(&file, temp_file).map(drop))?;
+    copy_plugin_list(&from.conf_dir.join(CONFIG_FILE), &to.conf_dir.join(config_name))?;
+    let mut other_names = [FIRST_CONFIG_FILE, CONFIG_FILE].into_iter().filter(|name| *name != config_name);
+    other_names.try_for_each(|name| remove_if_exists(&to.conf_dir.join(name)))
+}
+
+/// Copies the network's list of plugins. The plugins that others have chained after Kybern's in `target` are kept.
+fn copy_plugin_list(source: &Path, target: &Path) -> io::Result<()> {
+    let mut list: Value = kybern_json::from_slice(&std::fs::read(source).map_err(file_error("read", source))?)?;
+    let old_list: Value = match std::fs::read(target) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Value::Null,
+        Err(e) => return Err(file_error("read", target)(e)),
+        Ok(content) if is_content_lost(&content) => Value::Null,
+        // A chained plugin may restrict the pods' traffic, so a damaged list is not replaced.
+        Ok(content) => kybern_json::from_slice(&content).map_err(|e| {
+            io::Error::other(format!(
+                "{} is damaged: {e}; correct or remove it, and restart the agent",
+                target.display()
+            ))
+        })?,
+    };
+    let old_plugins = old_list["plugins"].as_array().into_iter().flatten();
+    let chained_plugins = old_plugins.filter(|plugin| plugin["type"].as_str() != Some("kybern")).cloned();
+    if let Some(plugins) = list["plugins"].as_array_mut() {
+        plugins.extend(chained_plugins);
     }
-    Ok(())
+    let content = kybern_json::to_vec_pretty(&list)?;
+    write_atomically(target, |temp_file| {
+        std::fs::write(temp_file, &content)?;
+        std::fs::File::open(temp_file)?.sync_all()
+    })
 }
 
 fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -112,6 +145,22 @@ mod tests {
     use std::fs;
 
     #[test]
+    fn chained_plugins_survive_a_new_configuration() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+        fs::write(&source, r#"{"plugins": [{"type": "kybern", "mtu": 1450}]}"#).unwrap();
+        fs::write(&target, r#"{"plugins": [{"type": "kybern", "mtu": 9000}, {"type": "istio-cni"}]}"#).unwrap();
+        for _ in 0..2 {
+            copy_plugin_list(&source, &target).unwrap();
+            let list: Value = kybern_json::from_slice(&fs::read(&target).unwrap()).unwrap();
+            assert_eq!(list, kybern_json::json!({"plugins": [{"type": "kybern", "mtu": 1450}, {"type": "istio-cni"}]}));
+        }
+        fs::write(&target, "{damaged").unwrap();
+        assert!(copy_plugin_list(&source, &target).unwrap_err().to_string().contains("is damaged"));
+        assert_eq!(fs::read_to_string(&target).unwrap(), "{damaged");
+    }
+
+    #[test]
     fn an_external_runtime_gets_the_pod_network_and_keeps_its_plugins() {
         let dir = tempfile::tempdir().unwrap();
         let dirs_under =
@@ -126,7 +175,7 @@ mod tests {
         for program in ["/bin/true", "/bin/false"] {
             fs::remove_file(agent_dirs.bin_dir.join("kybern")).unwrap();
             symlink(program, agent_dirs.bin_dir.join("kybern")).unwrap();
-            copy_network_config(&agent_dirs, &runtime_dirs).unwrap();
+            copy_network_config(&agent_dirs, &runtime_dirs, FIRST_CONFIG_FILE).unwrap();
             assert_eq!(fs::read_link(runtime_dirs.bin_dir.join("kybern")).unwrap(), Path::new(program));
         }
         assert_eq!(fs::read_to_string(runtime_dirs.bin_dir.join("loopback")).unwrap(), "the distribution's");

@@ -27,6 +27,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub const PORT: u16 = 10_999;
 /// The URL path prefix for the check requests that servers send to a node.
 pub const PATH: &str = "/netcheck/";
+/// The error message of a node that cannot be checked, because the check connects through the built-in plugin.
+pub const OTHER_PLUGIN: &str = "another CNI plugin provides the pod network";
 /// The time after which the network namespace for a check is removed if no `end` request arrives.
 const NAMESPACE_LIFETIME: Duration = Duration::from_secs(60);
 /// The maximum number of checks that run concurrently, and the maximum number in one request.
@@ -45,6 +47,8 @@ pub struct NetCheckConfig {
     pub address: IpAddr,
     /// The directories in which the CNI plugin and its configuration are installed.
     pub plugin_dirs: cni::PluginDirs,
+    /// False if another CNI plugin replaces the built-in pod network.
+    pub has_pod_network: bool,
     /// The cluster's pod CIDRs.
     pub pod_cidrs: ClusterCidrs,
     /// The backend that carries pod traffic between nodes.
@@ -88,6 +92,7 @@ impl NetCheck {
         let NetCheckConfig { node, dns, domain, .. } = &self.config;
         let internal_error = |e: io::Error| Status::internal(format!("the node {node}: {e}"));
         match verb {
+            "begin" if !self.config.has_pod_network => Err(Status::bad_request(OTHER_PLUGIN)),
             "begin" => {
                 let addresses = self.create_namespace().await.map_err(internal_error)?;
                 let problems = match self.required_traffic(peers(query)).await {

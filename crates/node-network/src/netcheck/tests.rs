@@ -11,6 +11,7 @@ fn config(node: &str, plugin_dirs: PluginDirs) -> NetCheckConfig {
         node: node.into(),
         address: [10, 0, 0, 2].into(),
         plugin_dirs,
+        has_pod_network: true,
         pod_cidrs: "10.42.0.0/16,fd42::/56".parse().unwrap(),
         backend: Backend::Vxlan,
         dns: vec![[10, 43, 0, 10].into()],
@@ -148,4 +149,11 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
             vec![]
         ]
     );
+}
+
+#[tokio::test]
+async fn the_network_of_another_plugin_is_not_checked() {
+    let config = config("n1", plugin_dirs_in(Path::new("/nonexistent")));
+    let handler = NetCheck::new(NetCheckConfig { has_pod_network: false, ..config });
+    assert_eq!(handler.handle_request("begin", "").await.unwrap_err().message, OTHER_PLUGIN);
 }

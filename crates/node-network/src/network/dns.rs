@@ -4,6 +4,7 @@
 
 use super::{NetworkInformers, NetworkTasks, RETRY_INTERVAL, apply_delta};
 use crate::dns::{self, CustomConfig, DnsServer, Zone};
+use crate::net::link::Links;
 use arc_swap::ArcSwap;
 use futures::future::join_all;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
@@ -14,8 +15,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+/// The interval between checks for an address that another CNI plugin may assign.
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl NetworkTasks<'_> {
     /// Starts the DNS tasks. Queries are served once the initial list of Services has been received.
@@ -103,7 +108,8 @@ async fn serve_dns(
         return;
     }
     loop {
-        let assign_result = if is_cluster_ip { dns::add_loopback_address(address).await } else { Ok(()) };
+        let assign_result =
+            if is_cluster_ip { dns::add_loopback_address(address).await } else { wait_for_address(address).await };
         let serve_result = match assign_result {
             Ok(()) => dns.clone().serve((address, 53).into(), cancel.clone()).await.map_err(io::Error::other),
             Err(e) => Err(e),
@@ -113,6 +119,18 @@ async fn serve_dns(
             Err(e) => tracing::error!("cannot serve DNS: {e}; retrying"),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Waits until the node has an address. The built-in pod network has already assigned it; another CNI plugin may do so
+/// when the first pod starts, or never.
+async fn wait_for_address(address: IpAddr) -> io::Result<()> {
+    let links = Links::open()?;
+    loop {
+        match links.find_by_address(address).await {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => tokio::time::sleep(ADDRESS_POLL_INTERVAL).await,
+            result => return result.map(drop),
+        }
     }
 }
 

@@ -2,6 +2,9 @@
 //! rules and DNS in sync with the cluster's objects.
 
 mod dns;
+mod options;
+
+pub use options::NetworkOptions;
 
 use crate::ClusterConnection;
 use crate::announce::Announcer;
@@ -13,6 +16,7 @@ use crate::netcheck::NetCheck;
 use crate::nft::NftTable;
 use crate::policy;
 use crate::proxy::{self, HealthCheckServers, Model, NetworkCidrs, Proxy, ProxyHealth};
+use crate::teardown;
 use futures::future::select_all;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::net::ClusterCidrs;
@@ -67,6 +71,8 @@ pub struct NetworkConfig {
     /// True if the container runtime is managed outside of Kybern. The CNI plugin is then also installed in the
     /// runtime's default directories.
     pub external_runtime: bool,
+    /// The built-in parts that this node runs.
+    pub options: NetworkOptions,
     /// DNS servers for names outside the cluster. If None, the machine's DNS servers are used.
     pub upstream: Option<Upstream>,
     /// The network check, which determines the traffic that firewalls must accept.
@@ -123,31 +129,42 @@ impl NodeNetwork {
         let (own_node_tx, own_node) = watch::channel(None);
         let informers = NetworkInformers::start(factory, node_pods);
         let (cluster_cidr, address, api) = (config.cluster_cidr, config.address, config.api.clone());
-        let has_external_runtime = config.external_runtime;
+        let options = config.options.clone();
+        let publishes_plugin = options.pod_network && (config.external_runtime || options.shared_dirs.is_some());
         let tasks = NetworkTasks { cancel, context: (config, informers, own_node) };
         tasks.spawn("pod network", move |(config, informers, _)| {
             watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
         });
-        tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
-            run_overlay(config, informers.nodes, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
-        });
+        if options.pod_network {
+            tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
+                run_overlay(config, informers.nodes, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
+            });
+        } else {
+            tasks.spawn("other CNI plugin", move |(config, _, own_node)| {
+                options::use_other_plugin(config, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
+            });
+        }
         tasks.spawn("load balancer addresses", move |(_, informers, _)| {
             let (api, sources) = (api.clone(), [informers.services, informers.nodes, informers.slices]);
             async move { Announcer::new(address, api, sources).await.run().await }
         });
         tasks.spawn("firewall", move |_| firewall::accept_pod_traffic(cluster_cidr));
-        tasks.spawn("service proxy", |(config, informers, own_node)| run_proxy(config, informers, own_node));
+        if options.needs_proxy_table() {
+            tasks.spawn("service proxy", |(config, informers, own_node)| run_proxy(config, informers, own_node));
+        }
         tasks.spawn("service proxy health", |(config, informers, _)| {
             config.proxy_health.serve(config.node, informers.nodes)
         });
-        let network_ready = ready_rx.clone();
-        tasks.spawn("network policies", move |(config, informers, own_node)| {
-            run_policies(config, informers.nodes, network_ready.clone(), own_node)
-        });
-        if has_external_runtime {
+        if options.pod_network && options.policies {
+            let network_ready = ready_rx.clone();
+            tasks.spawn("network policies", move |(config, informers, own_node)| {
+                run_policies(config, informers.nodes, network_ready.clone(), own_node)
+            });
+        }
+        if publishes_plugin {
             let network_ready = ready_rx.clone();
             tasks.spawn("external container runtime", move |(config, ..)| {
-                cni::publish_network(config.plugin_dirs, network_ready.clone())
+                cni::publish_network(config.plugin_dirs, config.options.shared_dirs, network_ready.clone())
             });
         }
         tasks.start_dns(ready_rx.clone());
@@ -346,7 +363,11 @@ async fn run_policies(
 
 async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Result<Overlay> {
     let underlay = Links::open()?.find_by_address(IpAddr::V4(config.address)).await?;
-    policy::install_default_deny(this_node.pod_cidrs).await.map_err(io::Error::other)?;
+    if config.options.policies {
+        policy::install_default_deny(this_node.pod_cidrs).await.map_err(io::Error::other)?;
+    } else {
+        teardown::remove_tables(&[policy::TABLE]).await?;
+    }
     let overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
     let conf = NetConf {
         cni_version: "1.0.0".into(),
@@ -375,12 +396,14 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
 type ModelSource = (Arc<Informer>, fn(&mut Model, EventType, &Object) -> Result<(), kybern_json::Error>);
 
 async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_node: OwnNode) {
-    let sources: [ModelSource; 4] = [
+    let all_sources: [ModelSource; 4] = [
         (informers.services, Model::apply_service),
         (informers.slices, Model::apply_slice),
         (informers.node_pods, Model::apply_pod),
         (informers.nodes, Model::apply_node),
     ];
+    // Without Services and EndpointSlices, the proxy handles only host ports.
+    let sources = &all_sources[if config.options.service_proxy { 0 } else { 2 }..];
     let own_pod_cidrs = wait_for_own_node(&mut own_node).await.map(|p| p.pod_cidrs);
     let network = NetworkCidrs {
         pod_cidrs: config.cluster_cidr,
@@ -390,12 +413,16 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
     };
     let table = open_proxy_table().await;
     let mut proxy = Proxy::new(&config.node, network, table);
+    if !config.options.service_proxy {
+        proxy.leave_services_to_other_proxy();
+    }
     let mut health_checks = HealthCheckServers::new(config.proxy_health.clone());
     let mut unreachable_servers = config.api.unreachable_servers();
-    for (informer, _) in &sources {
+    for (informer, _) in sources {
         informer.wait_for_sync().await;
     }
-    let mut deltas = sources.map(|(informer, apply_event)| (informer.subscribe(), apply_event));
+    let mut deltas: Vec<_> =
+        sources.iter().map(|(informer, apply_event)| (informer.subscribe(), *apply_event)).collect();
     loop {
         for (deltas, apply_event) in &mut deltas {
             while let Ok(delta) = deltas.try_recv() {

@@ -47,6 +47,8 @@ pub struct Proxy {
     dirty_keys: BTreeSet<String>,
     table: NftTable,
     has_base_rules: bool,
+    /// False if another proxy implements Services.
+    serves_services: bool,
 }
 
 impl Proxy {
@@ -64,7 +66,19 @@ impl Proxy {
             dirty_keys: BTreeSet::new(),
             table,
             has_base_rules: false,
+            serves_services: true,
         }
+    }
+
+    /// Keeps the proxy from rejecting connections to Service addresses that its model lacks. Must be called before the
+    /// first [`Proxy::sync`].
+    pub fn leave_services_to_other_proxy(&mut self) {
+        self.serves_services = false;
+    }
+
+    fn base_rules(&self) -> String {
+        let tables = rules::base_tables(&self.cidrs);
+        if self.serves_services { tables } else { tables + &rules::accept_unknown_services(&self.cidrs) }
     }
 
     /// Returns the model, which is updated with Services and EndpointSlices. [`Proxy::sync`] applies the changes.
@@ -82,7 +96,7 @@ impl Proxy {
         let mut port_owners = std::mem::take(&mut self.port_owners);
         let changes = self.compute_changes(&mut port_owners);
         self.port_owners = port_owners;
-        let base_tables = if self.has_base_rules { String::new() } else { rules::base_tables(&self.cidrs) };
+        let base_tables = if self.has_base_rules { String::new() } else { self.base_rules() };
         let transaction_text = base_tables + &rules::transaction(&self.cidrs, &mut self.shared_rules, &changes);
         if !transaction_text.is_empty()
             && let Err(e) = self.table.apply(&transaction_text).await
@@ -90,7 +104,7 @@ impl Proxy {
             self.invalidate();
             return Err(e);
         }
-        let new_service_cidrs = (!self.has_base_rules).then_some(self.cidrs.service_cidrs);
+        let new_service_cidrs = (!self.has_base_rules && self.serves_services).then_some(self.cidrs.service_cidrs);
         self.has_base_rules = true;
         conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.cidrs.dns).await;
         for change in changes {

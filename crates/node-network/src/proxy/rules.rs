@@ -49,6 +49,15 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
     IpFamily::ALL.into_iter().filter_map(|family| base_table(cidrs, family)).collect()
 }
 
+/// Returns the commands that make the base tables accept connections to Service addresses without a rule.
+pub fn accept_unknown_services(cidrs: &NetworkCidrs) -> String {
+    let mut out = String::new();
+    for family in IpFamily::ALL.into_iter().filter(|family| base_table(cidrs, *family).is_some()) {
+        let _ = writeln!(out, "flush chain {} kybern reject-unknown", family.table_family());
+    }
+    out
+}
+
 /// Returns the base table for one family.
 ///
 /// `reject-unserved` lets the node connect to itself. A load balancer may have the address and port of its own

@@ -307,3 +307,16 @@ fn masquerading_uses_the_nodes_current_pod_cidr() {
     });
     assert!(listings[1].contains("10.42.7.0/24") && !listings[1].contains("10.42.1.0/24"), "{}", listings[1]);
 }
+
+#[test]
+fn with_another_proxy_pods_are_masqueraded_and_no_service_is_rejected() {
+    let listings = run_scenario("other-proxy", |mut recorder| async move {
+        recorder.step().await?;
+        recorder.proxy = proxy()?;
+        recorder.proxy.leave_services_to_other_proxy();
+        recorder.step().await?;
+        Ok(recorder.listings)
+    });
+    assert!(listings[0].contains("10.43.0.0/16") && !listings[1].contains("10.43.0.0/16"), "{}", listings[1]);
+    assert!(listings[1].contains("10.42.1.0/24") && listings[1].contains("@host-ports"), "{}", listings[1]);
+}

@@ -255,7 +255,7 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
     }
     // If the overlay device exists, a Kybern agent created it (the device outlives the agent), so the overlay port is
     // in use by Kybern itself and needs no check.
-    if !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
+    if config.addons.network.pod_network && !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
         let remedy =
             "stop the other pod network: for k3s, run k3s-killall.sh, but not k3s-uninstall.sh, which deletes \
                       its volumes; for Flannel, run `ip link delete flannel.1`"
