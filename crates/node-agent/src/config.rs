@@ -1,6 +1,5 @@
 //! The agent's configuration and the paths of its files.
 
-use crate::addons::AddonSettings;
 use crate::defaults;
 use crate::error::{Error, Result};
 use crate::node::pressure::Thresholds;
@@ -68,7 +67,7 @@ pub struct Config {
     /// The file with registry settings (mirrors, CAs, credentials) in k3s's format. It need not exist.
     pub registries_file: PathBuf,
     /// The settings for runtimes, CNI plugins and credential providers that the user has added.
-    pub addons: AddonSettings,
+    pub addons: crate::addons::AddonSettings,
     /// Sysctls that pods may set in addition to the safe ones.
     pub unsafe_sysctls: Vec<String>,
     /// The directory of static pod manifests.
@@ -124,7 +123,7 @@ impl Config {
             cluster_domain: "cluster.local".into(),
             upstream_dns: None,
             registries_file: defaults::REGISTRIES_FILE.into(),
-            addons: AddonSettings::default(),
+            addons: Default::default(),
             unsafe_sysctls: Vec::new(),
             static_pod_path: data_dir.join(defaults::POD_MANIFEST_PATH),
             image_archive_dir: data_dir.join("images"),
