@@ -4,7 +4,7 @@ use super::{Finding, Outcome};
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket, sockopt};
 use std::fmt;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
@@ -69,26 +69,44 @@ fn try_bind(port: &Port) -> nix::Result<()> {
 fn find_owner(port: &Port) -> Option<(String, u32)> {
     let tables = if port.protocol == Protocol::Tcp { ["tcp", "tcp6"] } else { ["udp", "udp6"] };
     let tables = tables.map(|name| std::fs::read_to_string(Path::new("/proc/self/net").join(name)).unwrap_or_default());
-    let sockets: Vec<String> = tables.iter().flat_map(|table| find_listeners(table, port.address.port())).collect();
+    let sockets: Vec<String> = tables.iter().flat_map(|table| find_listeners(table, port.address)).collect();
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let pid = pids.find(|pid| has_socket(*pid, &sockets))?;
-    let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some((name.trim().to_owned(), pid))
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let with_name =
+        |pid: u32| Some((std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned(), pid));
+    // If Kybern has the port, another program's socket, such as an IPv6-only one, is evidently not in its way.
+    let owners = pids.filter(|pid| has_socket(*pid, &sockets)).filter_map(with_name);
+    owners.min_by_key(|(name, _)| name != OWN_PROCESS_NAME)
 }
 
-/// Parses a socket table such as /proc/net/tcp. Returns the sockets that are bound to `port` and have no peer, as
+/// Parses a socket table such as /proc/net/tcp. Returns the sockets that have no peer and conflict with `wanted`, as
 /// `socket:[INODE]`.
-fn find_listeners(table: &str, port: u16) -> Vec<String> {
-    let has_port = |address: &str, port: u16| {
-        address.rsplit_once(':').is_some_and(|(_, digits)| u16::from_str_radix(digits, 16) == Ok(port))
+fn find_listeners(table: &str, wanted: SocketAddrV4) -> Vec<String> {
+    let overlaps = |ip: IpAddr| {
+        let ip = ip.to_canonical();
+        ip.is_unspecified() || ip == IpAddr::V4(*wanted.ip()) || (ip.is_ipv4() && wanted.ip().is_unspecified())
     };
     let parse_listener = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (local, peer, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
-        (has_port(local, port) && has_port(peer, 0)).then(|| format!("socket:[{inode}]"))
+        let ((ip, port), (_, peer_port)) = (parse_address(fields.get(1)?)?, parse_address(fields.get(2)?)?);
+        let inode = fields.get(9)?;
+        (port == wanted.port() && overlaps(ip) && peer_port == 0).then(|| format!("socket:[{inode}]"))
     };
     table.lines().skip(1).filter_map(parse_listener).collect()
+}
+
+/// Parses `ADDRESS:PORT` in hexadecimal. The address consists of 32-bit words in the machine's byte order.
+fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
+    let (digits, port) = text.split_once(':')?;
+    let mut bytes: Vec<u8> = Vec::new();
+    for start in (0..digits.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(digits.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?),
+    };
+    Some((ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 fn has_socket(pid: u32, sockets: &[String]) -> bool {
@@ -135,6 +153,17 @@ mod tests {
             0: 00000000:192B 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 41 1 0 100 0 0 10 0\n\
             1: 0100007F:192B 0100007F:C350 01 00000000:00000000 00:00000000 00000000 0 0 42 1 0 100 0 0 10 0\n\
             2: 0100007F:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 43 1 0 100 0 0 10 0\n";
-        assert_eq!(find_listeners(table, 6443), ["socket:[41]"]);
+        assert_eq!(find_listeners(table, "0.0.0.0:6443".parse().unwrap()), ["socket:[41]"]);
+    }
+
+    #[test]
+    fn a_listener_on_another_address_is_no_conflict() {
+        // systemd-resolved on 127.0.0.53, the agent on 10.43.0.10, and a program on ::1.
+        let table = "heading\n\
+            0: 3500007F:0035 00000000:0000 07 0:0 0:0 0 0 0 41\n\
+            1: 0A002B0A:0035 00000000:0000 07 0:0 0:0 0 0 0 42\n\
+            2: 00000000000000000000000001000000:0035 00000000000000000000000000000000:0000 07 0:0 0:0 0 0 0 43\n";
+        assert_eq!(find_listeners(table, "10.43.0.10:53".parse().unwrap()), ["socket:[42]"]);
+        assert_eq!(find_listeners(table, "0.0.0.0:53".parse().unwrap()), ["socket:[41]", "socket:[42]"]);
     }
 }
