@@ -24,7 +24,8 @@ pub struct Kms {
 }
 
 impl Kms {
-    /// Creates a client for the service at `endpoint` (`unix:///path`). Does not connect yet.
+    /// Creates a client for the service at `endpoint` (`unix:///PATH`, or `unix:///@NAME` for an abstract socket). Does
+    /// not connect yet.
     ///
     /// # Errors
     /// Fails for addresses of any other form.
@@ -32,7 +33,9 @@ impl Kms {
         if !endpoint.starts_with("unix:///") {
             bail!("{endpoint}: must have the form unix:///PATH, with the path of the service's socket");
         }
-        let channel_endpoint = Endpoint::from_shared(endpoint.to_owned())?.timeout(timeout).connect_timeout(timeout);
+        // The address of an abstract socket begins with a NUL byte.
+        let address = endpoint.strip_prefix("unix:///@").map_or(endpoint.to_owned(), |name| format!("unix://\0{name}"));
+        let channel_endpoint = Endpoint::from_shared(address)?.timeout(timeout).connect_timeout(timeout);
         Ok(Self {
             endpoint: endpoint.to_owned(),
             client: KeyManagementServiceClient::new(channel_endpoint.connect_lazy()),
@@ -156,7 +159,11 @@ pub mod testing {
         /// Starts a service with a socket in `dir`.
         pub fn start(dir: &Path) -> Self {
             let path = dir.join("kms.sock");
-            let listener = UnixListener::bind(&path).unwrap();
+            Self::serve(UnixListener::bind(&path).unwrap(), format!("unix://{}", path.display()))
+        }
+
+        /// Starts a service on a socket with this address.
+        pub fn serve(listener: UnixListener, endpoint: String) -> Self {
             let ring = KeyRing::create().unwrap();
             let state = Arc::new(State { ring, key_id: Mutex::new("key-1".into()), health: Mutex::new("ok".into()) });
             let service = KeyManagementServiceServer::from_arc(state.clone());
@@ -164,7 +171,7 @@ pub mod testing {
             let server = tokio::spawn(async move {
                 server.serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();
             });
-            Self { endpoint: format!("unix://{}", path.display()), state, server }
+            Self { endpoint, state, server }
         }
 
         /// Returns a client for the service.
@@ -213,5 +220,18 @@ pub mod testing {
             let plaintext = decrypted.map_err(|e| Status::invalid_argument(e.to_string()))?.into();
             Ok(Response::new(DecryptResponse { plaintext }))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::FakeKms;
+
+    #[tokio::test]
+    async fn a_service_may_listen_on_an_abstract_socket() {
+        let name = format!("kybern-kms-test-{}", std::process::id());
+        let listener = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
+        let service = FakeKms::serve(listener, format!("unix:///@{name}"));
+        assert_eq!(service.kms().key_id().await.unwrap(), "key-1");
     }
 }
