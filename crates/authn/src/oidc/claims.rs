@@ -10,6 +10,11 @@ use std::collections::BTreeMap;
 /// Maximum difference between an issuer's clock and the local clock, in seconds.
 const CLOCK_SKEW: i64 = 300;
 
+/// Returns true if an `iss` claim stands for the issuer with this URL. Google may leave out the scheme.
+pub(super) fn names_issuer(claim: &str, url: &str) -> bool {
+    claim == url || (claim, url) == ("accounts.google.com", "https://accounts.google.com")
+}
+
 /// Checks a token's times, issuer and audience.
 pub(super) fn check_standard_claims(
     issuer: &str,
@@ -18,7 +23,7 @@ pub(super) fn check_standard_claims(
     now: i64,
 ) -> Result<(), String> {
     check_times(claims, now)?;
-    if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
+    if claims.get("iss").and_then(Value::as_str).is_none_or(|claim| !names_issuer(claim, issuer)) {
         return Err("the token has the wrong issuer".into());
     }
     let audiences = as_string_list(claims.get("aud").unwrap_or(&Value::Null)).unwrap_or_default();

@@ -70,7 +70,7 @@ impl OidcAuthenticator {
     fn find_provider<'s, 't>(&'s self, credentials: &Credentials<'t>) -> Option<(&'s Provider, &'t str)> {
         let token = credentials.bearer.filter(|t| t.len() <= MAX_TOKEN_LENGTH && t.matches('.').count() == 2)?;
         let issuer = unverified_issuer(token)?;
-        Some((self.providers.iter().find(|p| p.issuer.url() == issuer)?, token))
+        Some((self.providers.iter().find(|p| claims::names_issuer(&issuer, p.issuer.url()))?, token))
     }
 }
 

@@ -521,3 +521,17 @@ jwt:
     }
     assert!(check(&valid_config.replace("audiences", "audience")).is_err(), "an unknown field");
 }
+
+#[tokio::test]
+async fn only_google_may_leave_out_the_scheme_of_its_issuer() {
+    for (host, is_accepted) in [("accounts.google.com", true), ("issuer.example", false)] {
+        let (url, key, mut config) = (format!("https://{host}"), Key::new("a"), config(""));
+        config.jwt[0].issuer.url.clone_from(&url);
+        let fixture = Fixture::new(config);
+        let discovery = json!({"issuer": url.as_str(), "jwks_uri": format!("{url}/keys")});
+        fixture.http_client.put(&format!("{url}/.well-known/openid-configuration"), Ok(discovery));
+        fixture.http_client.put(&format!("{url}/keys"), Ok(json!({"keys": [key.jwk()]})));
+        let outcome = fixture.authenticate(&key.sign(&claims(json!({"iss": host}))), 0).await;
+        assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), is_accepted, "{host}: {outcome:?}");
+    }
+}
