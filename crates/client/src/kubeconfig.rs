@@ -1,6 +1,6 @@
 //! Reads and writes kubeconfig files.
 
-use crate::http::HttpConfig;
+use crate::http::{Fetcher, HttpConfig, TrustSource, insecure_tls_config, tls_config_with_trust, with_identity};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub enum Error {
     /// The inline data in the named field is not valid base64.
     #[error("{0} is not base64")]
     Base64(&'static str, #[source] base64::DecodeError),
+    /// The settings contradict each other, or the server's URL is not valid.
+    #[error("{0}")]
+    Invalid(&'static str),
     /// rustls rejects the keys or certificates.
     #[error(transparent)]
     Tls(#[from] crate::http::Error),
@@ -88,6 +91,9 @@ pub struct Cluster {
     /// Path of a file with CA certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_authority: Option<String>,
+    /// True if a webhook's certificate is not verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub insecure_skip_tls_verify: Option<bool>,
 }
 
 /// A user's credentials.
@@ -131,7 +137,7 @@ impl Kubeconfig {
         let cluster = Cluster {
             server: server.into(),
             certificate_authority_data: Some(STANDARD.encode(ca_pem)),
-            certificate_authority: None,
+            ..Cluster::default()
         };
         let user = User {
             client_certificate_data: Some(STANDARD.encode(cert_pem)),
@@ -217,6 +223,45 @@ impl Kubeconfig {
         }
         Ok(config)
     }
+    /// Returns the URL of the webhook that the current context describes, and a client for it. Unlike an API server, a
+    /// webhook needs no user, no CA (the system's CAs are the default) and no TLS.
+    ///
+    /// # Errors
+    /// If an entry is missing, the keys are invalid, or the settings contradict each other.
+    pub fn webhook_client(&self) -> Result<(String, Fetcher), Error> {
+        let context = &find("context", &self.contexts, &self.current_context)?.context;
+        let cluster = &find("cluster", &self.clusters, &context.cluster)?.cluster;
+        let user = match find("user", &self.users, &context.user) {
+            Err(_) if context.user.is_empty() => User::default(),
+            entry => entry?.user.clone(),
+        };
+        let url = cluster.server.clone();
+        if url.starts_with("http://") {
+            if user != User::default() {
+                return Err(Error::Invalid("credentials are not sent without TLS; use https, or remove the user"));
+            }
+            return Ok((url, Fetcher::without_tls()));
+        }
+        if !url.starts_with("https://") {
+            return Err(Error::Invalid("the server must begin with https:// or http://"));
+        }
+        let ca =
+            read_pem("certificate-authority", &cluster.certificate_authority_data, &cluster.certificate_authority)?;
+        let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
+        let mut tls = match ca.as_deref() {
+            // As in earlier releases, a CA takes precedence over insecure-skip-tls-verify.
+            Some(pem) => tls_config_with_trust(TrustSource::Pem(pem), &protocols)?,
+            None if cluster.insecure_skip_tls_verify == Some(true) => insecure_tls_config(&protocols),
+            None => tls_config_with_trust(TrustSource::System, &protocols)
+                .map_err(|_| Error::Invalid("this machine has no CAs; install them, or set certificate-authority"))?,
+        };
+        let cert = read_pem("client-certificate", &user.client_certificate_data, &user.client_certificate)?;
+        let key = read_pem("client-key", &user.client_key_data, &user.client_key)?;
+        if let Some((cert, key)) = cert.zip(key) {
+            tls = with_identity(tls, &cert, &key)?;
+        }
+        Ok((url, Fetcher::new(tls, user.token)))
+    }
 }
 
 fn find<'a, T>(entry_type: &'static str, entries: &'a [NamedEntry<T>], name: &str) -> Result<&'a T, Error> {
@@ -251,6 +296,29 @@ mod tests {
         let merged = first.merge(kubeconfig("b", "https://b:1")).merge(kubeconfig("a", "https://other:1"));
         let servers: Vec<&str> = merged.clusters.iter().map(|c| c.entry.cluster.server.as_str()).collect();
         assert_eq!((servers, merged.current_context.as_str()), (vec!["https://a:1", "https://b:1"], "b"));
+    }
+
+    #[tokio::test]
+    async fn a_webhook_needs_no_user_no_ca_and_no_tls() {
+        let webhook_client = |cluster: &str, user: &str| {
+            let text = format!(
+                "clusters: [{{name: c, cluster: {cluster}}}]\nusers: [{{name: jane, user: {{token: t}}}}]\n\
+                 contexts: [{{name: x, context: {{cluster: c, user: '{user}'}}}}]\ncurrent-context: x\n"
+            );
+            Kubeconfig::parse(&text).unwrap().webhook_client().map(|(url, _)| url).map_err(|e| e.to_string())
+        };
+        assert_eq!(webhook_client("{server: 'http://a/audit'}", "").unwrap(), "http://a/audit");
+        assert_eq!(webhook_client("{server: 'https://a'}", "").unwrap(), "https://a");
+        assert!(webhook_client("{server: 'https://a', insecure-skip-tls-verify: true}", "jane").is_ok());
+        for (cluster, user, expected) in [
+            ("{server: 'http://a'}", "jane", "not sent without TLS"),
+            ("{server: 'https://a'}", "joe", "no user named"),
+            ("{server: a}", "", "must begin with"),
+            ("{server: 'https://a', insecure-skip-tls-verify: true, certificate-authority-data: ''}", "", "no usable"),
+        ] {
+            let error = webhook_client(cluster, user).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

@@ -22,9 +22,5 @@ pub fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy> {
 /// # Errors
 /// Fails if the kubeconfig is invalid.
 pub fn webhook_client(path: &Path) -> Result<(String, Fetcher)> {
-    let context = || path.display().to_string();
-    let connection = Kubeconfig::load(path).and_then(|k| k.http_config()).with_context(context)?;
-    let url = connection.servers.first().with_context(context)?.clone();
-    let token = connection.token.and_then(|read_token| read_token());
-    Ok((url, Fetcher::new(connection.tls, token)))
+    Kubeconfig::load(path).and_then(|k| k.webhook_client()).with_context(|| path.display().to_string())
 }

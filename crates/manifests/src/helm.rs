@@ -161,6 +161,7 @@ impl Helm {
         for (variable, directory) in [("CACHE", "cache"), ("CONFIG", "config"), ("DATA", "data")] {
             command.env(format!("HELM_{variable}_HOME"), self.home.join(directory));
         }
+        command.envs(kybern_client::http::proxy::child_environment());
         process::run(command, TIMEOUT).await.map(drop)
     }
 }

@@ -13,6 +13,10 @@ use kybern_rbac::UnionAuthorizer;
 use kybern_rbac::config::{AuthorizerKind, WebhookSettings};
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for a request to an OIDC issuer. A DNS server that does not respond takes five seconds of it.
+const ISSUER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the authenticators that rely on external services, in the order in which they are tried.
 ///
@@ -73,5 +77,5 @@ fn issuer_client(ca_pem: &str) -> Result<Arc<dyn HttpClient>> {
     };
     let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
     let tls = tls_config_with_trust(trust, &protocols).context(error_context)?;
-    Ok(Arc::new(Fetcher::new(tls, None)))
+    Ok(Arc::new(Fetcher::new(tls, None).with_timeout(ISSUER_TIMEOUT)))
 }

@@ -14,11 +14,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use kybern_api::environment::Clock;
+use kybern_client::http::connect_external;
 use kybern_extensions::webhook::{WebhookClientConfig, WebhookEndpoint};
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Maximum size of a response in bytes: twice the maximum size of an object.
@@ -118,7 +118,7 @@ impl WebhookClient {
                 } else {
                     format!("{host}:443")
                 };
-                let stream = TcpStream::connect(address).await.map_err(|e| connection_error(&e))?;
+                let stream = connect_external(&address).await.map_err(|e| connection_error(&e))?;
                 Box::new(connector.connect(name, stream).await.map_err(|e| connection_error(&e))?)
             }
         };

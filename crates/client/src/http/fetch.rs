@@ -1,12 +1,10 @@
 //! Fetches documents from servers other than the API server. The duration of a request and the size of a response are
 //! limited, and redirects are not followed.
 
-use super::tls::Connector;
+use super::ExternalClient;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use kybern_api::external::{HttpClient, HttpFuture};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +16,9 @@ const MAX_ATTEMPTS: u32 = 5;
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
-/// An HTTP client for servers with a trusted certificate.
+/// An HTTP client for webhooks and OIDC issuers.
 pub struct Fetcher {
-    client: Client<Connector, Full<Bytes>>,
+    client: ExternalClient,
     token: Option<String>,
     timeout: Duration,
     /// Delay before the first retry. `None` disables retries.
@@ -42,12 +40,12 @@ impl std::fmt::Debug for Fetcher {
 impl Fetcher {
     /// Creates a client with the given TLS configuration ([`super::tls_config`]) and an optional bearer token.
     pub fn new(tls: Arc<rustls::ClientConfig>, token: Option<String>) -> Self {
-        Self {
-            client: Client::builder(TokioExecutor::new()).build(Connector::new(tls)),
-            token,
-            timeout: DEFAULT_TIMEOUT,
-            retry_delay: None,
-        }
+        Self { client: ExternalClient::new(Some(tls)), token, timeout: DEFAULT_TIMEOUT, retry_delay: None }
+    }
+
+    /// Creates a client for `http` URLs, which sends no credentials.
+    pub fn without_tls() -> Self {
+        Self { client: ExternalClient::new(None), token: None, timeout: DEFAULT_TIMEOUT, retry_delay: None }
     }
 
     /// Sets the timeout.

@@ -15,10 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+mod external;
 mod fetch;
+pub mod proxy;
 mod tls;
 mod trust;
+pub use external::{ExternalClient, connect_external};
 pub use fetch::Fetcher;
+pub(crate) use tls::with_identity;
 pub use tls::{Connector, Stream, insecure_tls_config, tls_config};
 pub use trust::{TrustSource, tls_config_with_trust};
 

@@ -9,6 +9,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::future::Future;
 use std::io;
@@ -60,6 +61,14 @@ pub fn insecure_tls_config(protocols: &[&[u8]]) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
+/// Adds a client certificate chain and its key (PEM) to a configuration.
+pub(crate) fn with_identity(config: Arc<ClientConfig>, chain: &[u8], key: &[u8]) -> Result<Arc<ClientConfig>, Error> {
+    let mut config = Arc::unwrap_or_clone(config);
+    let identity = CertifiedKey::from_der(certificates(chain)?, private_key(key)?, config.crypto_provider())?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+    Ok(Arc::new(config))
+}
+
 #[derive(Debug)]
 struct InsecureVerifier(WebPkiSupportedAlgorithms);
 
@@ -103,7 +112,7 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::Pem("private key"))
 }
 
-/// Opens a TLS connection to the host in a URI.
+/// Opens a TLS connection to a machine of the cluster, never through a proxy.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
@@ -137,28 +146,35 @@ async fn connect_tls(tls: TlsConnector, uri: Uri) -> io::Result<Stream> {
     let tcp = TcpStream::connect((host.as_str(), uri.port_u16().unwrap_or(443))).await?;
     tcp.set_nodelay(true)?;
     let server_name = ServerName::try_from(host).map_err(|_| malformed_address())?;
-    Ok(Stream(TokioIo::new(tls.connect(server_name, tcp).await?)))
+    let stream = tls.connect(server_name, tcp).await?;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    Ok(Stream { io: TokioIo::new(stream), is_http2, is_proxied: false })
 }
 
-/// A TLS connection in the form that hyper requires.
-pub struct Stream(TokioIo<TlsStream<TcpStream>>);
+/// A connection in the form that hyper requires.
+pub struct Stream<T = TlsStream<TcpStream>> {
+    pub(super) io: TokioIo<T>,
+    pub(super) is_http2: bool,
+    /// True if the peer is a proxy that forwards plain HTTP requests.
+    pub(super) is_proxied: bool,
+}
 
-impl Connection for Stream {
+impl<T> Connection for Stream<T> {
     fn connected(&self) -> Connected {
-        let connected = Connected::new();
-        if self.0.inner().get_ref().1.alpn_protocol() == Some(b"h2") { connected.negotiated_h2() } else { connected }
+        let connected = Connected::new().proxy(self.is_proxied);
+        if self.is_http2 { connected.negotiated_h2() } else { connected }
     }
 }
 
-impl Read for Stream {
+impl<T: tokio::io::AsyncRead + Unpin> Read for Stream<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
+        Pin::new(&mut self.get_mut().io).poll_read(cx, buf)
     }
 }
 
-impl Write for Stream {
+impl<T: tokio::io::AsyncWrite + Unpin> Write for Stream<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
+        Pin::new(&mut self.get_mut().io).poll_write(cx, buf)
     }
     /// Lets a request's headers and its body share one TLS record and one system call.
     fn poll_write_vectored(
@@ -166,15 +182,15 @@ impl Write for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write_vectored(cx, bufs)
+        Pin::new(&mut self.get_mut().io).poll_write_vectored(cx, bufs)
     }
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.io.is_write_vectored()
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_flush(cx)
+        Pin::new(&mut self.get_mut().io).poll_flush(cx)
     }
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
+        Pin::new(&mut self.get_mut().io).poll_shutdown(cx)
     }
 }

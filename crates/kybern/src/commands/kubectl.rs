@@ -1,10 +1,13 @@
 //! `kybern kubectl`: runs this machine's kubectl with the administrator's kubeconfig.
 
 use anyhow::{Result, anyhow};
+use kybern_client::http::proxy;
+use kybern_client::kubeconfig::Kubeconfig;
 use kybern_support::kubeconfig;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 /// Replaces this process with kubectl. Uses the administrator's kubeconfig unless `KUBECONFIG` is set.
@@ -15,6 +18,12 @@ pub(super) fn run(arguments: &[OsString]) -> Result<()> {
     let mut kubectl = Command::new("kubectl");
     if std::env::var_os("KUBECONFIG").is_none_or(|files| files.is_empty()) {
         kubectl.env("KUBECONFIG", kubeconfig::DEFAULT_PATH);
+        // Like Kybern's own commands, kubectl reaches this cluster without a proxy.
+        if let Ok(config) = Kubeconfig::load(Path::new(kubeconfig::DEFAULT_PATH)) {
+            let servers = config.clusters.iter().map(|named| named.entry.cluster.server.as_str());
+            proxy::exempt_cluster(servers.map(|url| url.trim_start_matches("https://").to_owned()));
+            kubectl.envs(proxy::child_environment());
+        }
     }
     let error = kubectl.args(arguments).exec();
     Err(match error.kind() {

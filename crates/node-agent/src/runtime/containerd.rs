@@ -231,6 +231,7 @@ impl Containerd {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(stderr)
+            .envs(kybern_client::http::proxy::child_environment())
             .process_group(0)
             .spawn()
             .map_err(Error::file("start", &self.program))?;

@@ -10,11 +10,8 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use instant_xml::FromXml;
-use kybern_client::http::{Connector, TrustSource, tls_config_with_trust};
+use kybern_client::http::{ExternalClient, TrustSource, tls_config_with_trust};
 use md5::{Digest, Md5};
 use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
@@ -36,16 +33,11 @@ const PROTOCOLS: [&[u8]; 1] = [b"http/1.1"];
 /// The namespace of Amazon's XML documents.
 const XML_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-enum HttpClient {
-    Tls(Client<Connector, Full<Bytes>>),
-    Plain(Client<HttpConnector, Full<Bytes>>),
-}
-
 /// The objects in one bucket.
 pub(super) struct Objects {
     bucket: rusty_s3::Bucket,
     credentials: Credentials,
-    client: HttpClient,
+    client: ExternalClient,
 }
 
 impl Objects {
@@ -55,15 +47,14 @@ impl Objects {
         let (Some(scheme), Some(_), "/" | "") = (uri.scheme_str(), uri.authority(), uri.path()) else {
             bail!("endpoint {endpoint}: must be https://HOST or https://HOST:PORT");
         };
-        let builder = Client::builder(TokioExecutor::new());
         let client = match scheme {
             "https" => {
                 let ca_pem = config.certificate_authority.as_deref().map(std::fs::read).transpose();
                 let ca_pem = ca_pem.context("cannot read the file certificate-authority")?;
                 let trust = ca_pem.as_deref().map_or(TrustSource::System, TrustSource::Pem);
-                HttpClient::Tls(builder.build(Connector::new(tls_config_with_trust(trust, &PROTOCOLS)?)))
+                ExternalClient::new(Some(tls_config_with_trust(trust, &PROTOCOLS)?))
             }
-            "http" => HttpClient::Plain(builder.build_http()),
+            "http" => ExternalClient::new(None),
             _ => bail!("endpoint {endpoint}: must begin with https:// or http://"),
         };
         let url = endpoint.parse().with_context(|| format!("endpoint {endpoint}"))?;
@@ -152,11 +143,7 @@ impl Objects {
         for (name, value) in action.headers_mut().iter() {
             request = request.header(name, value);
         }
-        let request = request.body(Full::new(body))?;
-        let response = match &self.client {
-            HttpClient::Tls(client) => client.request(request),
-            HttpClient::Plain(client) => client.request(request),
-        };
+        let response = self.client.request(request.body(Full::new(body))?);
         let response = tokio::time::timeout(timeout, response).await.context("no response")??;
         let status = response.status();
         if status.is_success() { Ok(response) } else { Err(service_error(status, &read_document(response).await?)) }

@@ -115,6 +115,9 @@ fn listing(objects: &BTreeMap<String, Bytes>, start: usize) -> String {
         page.map(|(key, bytes)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len())).collect();
     if start + PAGE_SIZE < objects.len() {
         elements.push(format!("<NextContinuationToken>{}</NextContinuationToken>", start + PAGE_SIZE));
+    } else {
+        // Some services send an empty token on the last page.
+        elements.push("<IsTruncated>false</IsTruncated><NextContinuationToken></NextContinuationToken>".into());
     }
     format!("<?xml version='1.0'?><ListBucketResult xmlns='urn:other'>{}</ListBucketResult>", elements.concat())
 }
