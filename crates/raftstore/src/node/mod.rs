@@ -204,10 +204,9 @@ impl RaftStore {
             }
             if !self.is_initialized().await? {
                 let initial_members = BTreeMap::from([(self.context.id, self.advertise.clone())]);
+                // This also starts an election. A second one would discard the first vote, with a warning.
                 let result = self.context.raft.initialize(initial_members).await;
                 result.map_err(|error| Error::NoLeader(error.to_string()))?;
-                let with_pre_vote = false;
-                self.context.raft.trigger().elect(with_pre_vote).await.map_err(|_| Error::Stopped)?;
             }
             self.catch_up().await
         })
