@@ -34,6 +34,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed write is retried while the cluster starts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long the controllers and the scheduler wait for the default objects, which include their roles. The wait must
+/// end, because a webhook that blocks those objects may itself need the controllers.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The dependencies of the tasks that run on the leader.
 #[derive(Clone)]
@@ -87,17 +90,27 @@ impl LeaderTasks {
 
     async fn run_term(self, term: u64, cancel: CancellationToken) {
         tracing::info!(term, "acquired leadership; starting controllers and scheduler");
+        let bootstrapped = CancellationToken::new();
+        let [for_scheduler, for_controllers] = [bootstrapped.clone(), bootstrapped.clone()];
         let tasks = [
             self.spawn("certificate-rotation", &cancel, move |tasks, cancel| tasks.run_rotation(term, cancel)),
-            self.spawn("scheduler", &cancel, move |tasks, cancel| tasks.run_scheduler(term, cancel)),
-            self.spawn("bootstrap", &cancel, |tasks, cancel| async move {
-                cancel.run_until_cancelled(tasks.bootstrap()).await;
+            self.spawn("scheduler", &cancel, move |tasks, cancel| {
+                after_bootstrap(for_scheduler.clone(), cancel.clone(), tasks.run_scheduler(term, cancel))
+            }),
+            self.spawn("bootstrap", &cancel, move |tasks, cancel| {
+                let bootstrapped = bootstrapped.clone();
+                async move {
+                    cancel.run_until_cancelled(tasks.bootstrap()).await;
+                    bootstrapped.cancel();
+                }
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
                 let writer = Writer::new(Arc::new(tasks.api.loopback_transport()), join_tokens::FIELD_MANAGER, term);
                 join_tokens::run_hashing(writer, TokenHasher::new(&tasks.cert_manager.keys()), cancel)
             }),
-            self.spawn("controller-manager", &cancel, move |tasks, cancel| tasks.run_controllers(term, cancel)),
+            self.spawn("controller-manager", &cancel, move |tasks, cancel| {
+                after_bootstrap(for_controllers.clone(), cancel.clone(), tasks.run_controllers(term, cancel))
+            }),
         ];
         for task in tasks {
             task.await.ok();
@@ -212,6 +225,14 @@ impl LeaderTasks {
     fn transport_factory(&self) -> TransportFactory {
         let (api, metrics) = (self.api.clone(), self.metrics.requests.clone());
         Arc::new(move |name| Arc::new(metrics.wrap_transport(Arc::new(api.transport(component_user(name), name)))))
+    }
+}
+
+/// Runs `task` once `bootstrapped` is cancelled, or after `BOOTSTRAP_TIMEOUT`.
+async fn after_bootstrap(bootstrapped: CancellationToken, cancel: CancellationToken, task: impl Future<Output = ()>) {
+    cancel.run_until_cancelled(tokio::time::timeout(BOOTSTRAP_TIMEOUT, bootstrapped.cancelled())).await;
+    if !cancel.is_cancelled() {
+        task.await;
     }
 }
 
