@@ -16,6 +16,8 @@ const UNITS: [&str; 2] = ["kybern-agent.service", "kybern-server.service"];
 const PRESET: &str = "80-kybern.preset";
 /// The entry point of the image.
 const ENTRYPOINT: &str = "deploy/image/entrypoint.sh";
+/// The licences of the linked libraries, relative to `share`.
+const LICENSES_FILE: &str = "doc/kybern/third-party-licenses.txt";
 /// The scripts that dpkg runs.
 pub(super) const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 /// The configuration file, which dpkg does not overwrite once the user has changed it.
@@ -61,6 +63,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> FileTree {
     let mut tree = FileTree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
     tree.add_program("usr/libexec/kybern-entrypoint", sources.get(ENTRYPOINT));
+    tree.add(format!("usr/share/{LICENSES_FILE}"), program.licenses.clone());
     add_config_and_copyright(&mut tree, sources);
     tree
 }
@@ -86,10 +89,11 @@ pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<File
     Ok(tree)
 }
 
-/// Returns the completion scripts and man pages, with paths relative to `share`. `zsh_directory` varies because zsh
-/// keeps completions from distribution packages apart from locally installed ones.
+/// Returns the completion scripts, man pages and licences, with paths relative to `share`. `zsh_directory` varies
+/// because zsh keeps completions from distribution packages apart from locally installed ones.
 fn shared_files(program: &Program, zsh_directory: &str) -> Result<FileTree> {
     let mut tree = FileTree::default();
+    tree.add(LICENSES_FILE, program.licenses.clone());
     for (shell, script) in &program.completions {
         let path = match *shell {
             "bash" => "bash-completion/completions/kybern".to_owned(),

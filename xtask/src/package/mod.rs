@@ -6,6 +6,7 @@ mod archive;
 mod contents;
 mod control;
 mod image;
+mod licenses;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,8 @@ struct Program {
     completions: BTreeMap<&'static str, Vec<u8>>,
     /// Man pages by file name.
     man_pages: BTreeMap<String, Vec<u8>>,
+    /// The licences of the linked libraries.
+    licenses: String,
 }
 
 /// A kind of package.
@@ -190,6 +193,7 @@ impl Program {
             binary: std::fs::read(binary)?,
             completions: completions.into_iter().collect::<Result<_>>()?,
             man_pages: man_pages?,
+            licenses: licenses::collect(&crate::deps::metadata()?)?,
         })
     }
 }

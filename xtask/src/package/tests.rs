@@ -22,6 +22,7 @@ fn program() -> Program {
         binary: b"#!/bin/sh\n# GLIBC_2.34 GLIBCXX_3.4.30\n".to_vec(),
         completions: SHELLS.map(|shell| (shell, shell.as_bytes().to_vec())).into(),
         man_pages: [("kybern.1".to_owned(), b".TH kybern 1\n".to_vec())].into(),
+        licenses: "MIT".into(),
     }
 }
 
@@ -68,6 +69,7 @@ fn debian_package_contains_the_expected_files() {
         ("usr/lib/systemd/system/kybern-server.service", 0o644),
         ("usr/share/bash-completion/completions/kybern", 0o644),
         ("usr/share/doc/kybern/copyright", 0o644),
+        ("usr/share/doc/kybern/third-party-licenses.txt", 0o644),
         ("usr/share/fish/vendor_completions.d/kybern.fish", 0o644),
         ("usr/share/man/man1/kybern.1.gz", 0o644),
         ("usr/share/zsh/vendor-completions/_kybern", 0o644),
