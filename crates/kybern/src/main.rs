@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     match commands::run(cli) {
         Ok(code) => code,
         Err(e) => {
-            eprintln!("error: {}", format_error(&e));
+            eprintln!("{}error: {}", kybern_support::journal::error_prefix(), format_error(&e));
             ExitCode::from(failure_exit_code)
         }
     }

@@ -7,7 +7,9 @@ pub mod output;
 
 pub mod clock;
 pub mod defaults;
+pub mod journal;
 pub mod kubeconfig;
+mod moved_modules;
 pub mod process;
 pub mod runtime;
 pub mod telemetry;

@@ -1,9 +1,12 @@
 //! Writes logs to standard error, and sends traces to an OTLP collector if one is configured.
 
+use crate::journal::{self, JournalWriter};
+use crate::moved_modules::translate_filter;
 use anyhow::{Context, Result};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::WithExportConfig;
 use opentelemetry_sdk::trace::SdkTracerProvider;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
@@ -63,7 +66,7 @@ fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
     // At the info level, openraft logs every step, and hickory_server every DNS query.
     let default = if is_debug { "debug,openraft=info" } else { "info,openraft=warn,hickory_server=warn" };
     let text = std::env::var(FILTER_VARIABLE).unwrap_or_else(|_| default.into());
-    EnvFilter::try_new(&text).with_context(|| format!("KYBERN_LOG={text}"))
+    EnvFilter::try_new(translate_filter(&text)).with_context(|| format!("KYBERN_LOG={text}"))
 }
 
 /// Starts logging. `KYBERN_LOG` is the filter (default `info,openraft=warn,hickory_server=warn`). The format is JSON if
@@ -75,8 +78,19 @@ pub fn start(service: &'static str, config: &TelemetryConfig) -> Result<Guard> {
     let (filter, handle) = reload::Layer::new(parse_filter(config.debug)?);
     let log_level = LogLevel(handle);
     let is_json = std::env::var(FORMAT_VARIABLE).is_ok_and(|f| f == "json");
-    let format = tracing_subscriber::fmt::layer().with_writer(|| crate::output::LogWriter);
-    let log_layer = if is_json { format.json().boxed() } else { format.with_ansi(false).boxed() };
+    let is_journal = journal::is_connected();
+    let writer = if is_journal {
+        BoxMakeWriter::new(JournalWriter(tracing::Level::INFO))
+    } else {
+        BoxMakeWriter::new(|| crate::output::LogWriter)
+    };
+    let format = tracing_subscriber::fmt::layer().with_writer(writer);
+    let log_layer = match (is_json, is_journal) {
+        (true, _) => format.json().boxed(),
+        // The journal records the time itself.
+        (false, true) => format.with_ansi(false).without_time().boxed(),
+        (false, false) => format.with_ansi(false).boxed(),
+    };
     let registry = tracing_subscriber::registry().with(log_layer.with_filter(filter));
     let Some(endpoint) = &config.otlp_endpoint else {
         registry.init();
