@@ -9,6 +9,8 @@ pub const CLUSTER_DOMAIN: &str = "cluster.local";
 
 /// The default of `--config`.
 pub const CONFIG_FILE: &str = "/etc/kybern/config.yaml";
+/// The default of `--release-key`.
+pub const RELEASE_KEY_FILE: &str = "/etc/kybern/release-key.pem";
 /// The default of `--data-dir`.
 pub const DATA_DIR: &str = "/var/lib/kybern";
 /// The default of `--run-dir`.

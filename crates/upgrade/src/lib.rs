@@ -10,6 +10,7 @@ mod files;
 mod host;
 pub mod level;
 pub mod plan;
+pub mod signature;
 
 pub use host::{HostUpgrader, INSTALL_TIMEOUT, PROGRAM_VARIABLE, TRIAL_TIMEOUT};
 

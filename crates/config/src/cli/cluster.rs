@@ -36,6 +36,10 @@ pub struct UpgradeArgs {
     /// can install
     #[arg(long)]
     pub to: String,
+    /// The publisher's public key, against which the file's signature is verified [default:
+    /// /etc/kybern/release-key.pem]
+    #[arg(long, value_name = "FILE")]
+    pub release_key: Option<PathBuf>,
     /// Only show what would be upgraded, and what blocks the upgrade
     #[arg(long)]
     pub dry_run: bool,

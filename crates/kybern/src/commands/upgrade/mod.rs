@@ -13,12 +13,12 @@ use kybern_config::cli::UpgradeArgs;
 use kybern_health::is_ready;
 use kybern_json::Value;
 use kybern_roles::members::{self, MemberRole, ServerEntry, ServersRequest};
-use kybern_support::process;
 use kybern_support::runtime::AsyncRuntime;
+use kybern_support::{defaults, process};
 use kybern_upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
 use kybern_upgrade::{
     FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
-    WITNESS_PATH, encode, level,
+    WITNESS_PATH, encode, level, signature,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -63,12 +63,15 @@ struct Release {
 }
 
 impl Release {
-    /// Parses `--to`, which is either the path of a file or a package version.
-    async fn from_argument(to: &str) -> Result<Self> {
+    /// Parses `--to`, which is either the path of a file or a package version. `key` is the value of `--release-key`.
+    async fn from_argument(to: &str, key: Option<&Path>) -> Result<Self> {
         let path = Path::new(to);
         if !path.is_file() {
             if to.contains('/') || to.ends_with(".deb") {
                 bail!("--to {to}: the file does not exist");
+            }
+            if key.is_some() {
+                bail!("--release-key: only files are verified with it; APT verifies packages from a repository");
             }
             let source = NewVersion::PackageVersion(to.into());
             return Ok(Self { version: to.into(), source, content: Bytes::new() });
@@ -80,6 +83,8 @@ impl Release {
         if !is_package && !content.starts_with(b"\x7fELF") {
             bail!("--to {to}: must be a program, a .deb file, or a version of the package");
         }
+        // Do this before the file is run.
+        verify_signature(&path, &hash, key).with_context(|| format!("--to {to}"))?;
         let mut command = Command::new(if is_package { Path::new("dpkg-deb") } else { &path });
         if is_package {
             command.args(["--show", "--showformat=${Package} ${Version}"]).arg(&path);
@@ -143,6 +148,17 @@ impl Release {
     }
 }
 
+/// Verifies a file against `key`, or else against this machine's key. Only warns if there is neither.
+fn verify_signature(file: &Path, hash: &FileHash, key: Option<&Path>) -> Result<()> {
+    let default_key = Path::new(defaults::RELEASE_KEY_FILE);
+    // A key that cannot be read is an error, not the absence of a key.
+    if key.is_none() && default_key.symlink_metadata().is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound) {
+        eprintln!("warning: the signature is not verified; put the publisher's key in {}", default_key.display());
+        return Ok(());
+    }
+    signature::verify(file, hash, key.unwrap_or(default_key))
+}
+
 /// The progress of one host's upgrade.
 #[derive(Debug, PartialEq, Eq)]
 enum HostProgress {
@@ -165,7 +181,7 @@ struct Upgrade {
 
 impl Upgrade {
     async fn prepare(args: &UpgradeArgs) -> Result<Self> {
-        let release = Release::from_argument(&args.to).await?;
+        let release = Release::from_argument(&args.to, args.release_key.as_deref()).await?;
         let connection = args.kubeconfig.connection()?;
         let members = server::send_request(&args.kubeconfig, &ServersRequest::default()).await?;
         let mut urls = connection.servers.clone();

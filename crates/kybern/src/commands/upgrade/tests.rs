@@ -102,10 +102,10 @@ async fn only_programs_packages_and_versions_are_accepted() {
     std::fs::write(&file, "notes").unwrap();
     let cases = [("/nonexistent/kybern", "does not exist"), (file.to_str().unwrap(), "must be a program")];
     for (to, expected) in cases {
-        let error = Release::from_argument(to).await.map(drop).unwrap_err().to_string();
+        let error = Release::from_argument(to, None).await.map(drop).unwrap_err().to_string();
         assert!(error.starts_with(&format!("--to {to}: ")) && error.contains(expected), "{error}");
     }
-    let release = Release::from_argument("0.2.0-1").await.unwrap();
+    let release = Release::from_argument("0.2.0-1", None).await.unwrap();
     assert_eq!(release.source, NewVersion::PackageVersion("0.2.0-1".into()));
 }
 
@@ -136,4 +136,16 @@ fn ready_condition_must_be_newer_than_the_agent_start() {
     assert!(check_ready_since(&node("True"), 60).is_ok());
     assert!(check_ready_since(&node("True"), 61).unwrap_err().to_string().contains("since its restart"));
     assert!(check_ready_since(&node("False"), 60).is_err());
+}
+
+#[tokio::test]
+async fn a_file_is_verified_before_it_is_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, key) = (dir.path().join("kybern"), dir.path().join("key"));
+    std::fs::write(&file, b"\x7fELF").unwrap();
+    std::fs::write(&key, "text").unwrap();
+    for (to, expected) in [(file.to_str().unwrap(), "is not a public key"), ("0.2.0", "only files are verified")] {
+        let error = Release::from_argument(to, Some(&key)).await.map(drop).unwrap_err();
+        assert!(format!("{error:#}").contains(expected), "{error:#}");
+    }
 }
