@@ -15,6 +15,7 @@ mod file;
 mod k3s_keys;
 mod list_values;
 pub mod lists;
+pub mod local_server;
 mod resource_managers;
 pub mod settings;
 mod snapshots;
@@ -44,6 +45,7 @@ use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
 use kybern_raftstore::node::ElectionTiming;
 use kybern_support::defaults;
 use kybern_support::telemetry::TelemetryConfig;
+use local_server::LocalServer;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -54,6 +56,8 @@ pub struct ServerConfig {
     pub join_url: Option<String>,
     /// True if this server is a witness, which votes and stores the Raft log but no objects.
     pub is_witness: bool,
+    /// True if this server lets the agent on its machine join, and starts it.
+    pub with_agent: bool,
     /// The token that this server joins with. On the first server, this is instead the token that other servers may
     /// join with.
     pub token: Option<String>,
@@ -215,6 +219,7 @@ impl ServerConfig {
         Ok(Self {
             join_url: args.server,
             is_witness: args.witness,
+            with_agent: args.with_agent,
             token: args.token,
             agent_token: args.agent_token,
             name: node_name(args.node_name, names::SUBDOMAIN_MAX)?,
@@ -269,8 +274,21 @@ impl AgentConfig {
     }
 
     fn from_args(args: AgentArgs, needs_server: bool) -> Result<Self> {
-        let (file, config_path) = (file::read(&args.config)?, args.config.clone());
-        let args = file::merge(&args, &file.agent)?;
+        let (mut file, config_path) = (file::read(&args.config)?, args.config.clone());
+        if file.server.with_agent {
+            // These keys say how the server joins its cluster.
+            (file.agent.server, file.agent.token) = (None, None);
+        }
+        let mut args = file::merge(&args, &file.agent)?;
+        if args.server.is_none() {
+            match LocalServer::load(args.data_dir.as_deref().unwrap_or(Path::new(defaults::DATA_DIR)))? {
+                Some(local) => (args.server, args.token) = (Some(local.url), local.token.or(args.token.take())),
+                None if needs_server && file.server.with_agent => {
+                    bail!("the server on this machine has not started yet; start it, or see its log")
+                }
+                None => {}
+            }
+        }
         let warnings = unused::agent_warnings(&args, &file, &config_path)?;
         let resource_managers = resource_managers::resolve(&args)?;
         let image_verification =
@@ -327,6 +345,9 @@ impl AgentConfig {
 fn check_join_flags(args: &ServerArgs) -> Result<()> {
     if args.witness && args.cluster_init {
         bail!("--cluster-init and --witness cannot be used together: a witness joins a cluster of two servers");
+    }
+    if args.witness && args.with_agent {
+        bail!("--with-agent and --witness cannot be used together: give the agent the address of another server");
     }
     if args.server.is_none() {
         return Ok(());

@@ -55,6 +55,9 @@ pub(super) fn server_warnings(args: &ServerArgs, file: &ConfigFile, path: &Path)
         let has_prefix = |key: &&String| prefixes.iter().any(|prefix| key.starts_with(prefix));
         warnings.extend(no_effect(keys.iter().filter(has_prefix), reason));
     }
+    if args.with_agent {
+        return Ok(warnings);
+    }
     let agent_keys = keys_of_other_role(&file.agent, args, &args.disable, &AGENT_COMPONENTS)?;
     warnings.extend(no_effect(&agent_keys, "a server runs no pods; this is for `kybern agent`"));
     Ok(warnings)
@@ -65,6 +68,9 @@ pub(super) fn agent_warnings(args: &AgentArgs, file: &ConfigFile, path: &Path) -
     let mut warnings = file_warnings(path);
     let missing_registries = args.private_registry.iter().filter(|file| !file.exists());
     warnings.extend(missing_registries.map(|file| format!("--private-registry {}: {NO_SUCH_FILE}", file.display())));
+    if file.server.with_agent {
+        return Ok(warnings);
+    }
     let server_keys = keys_of_other_role(&file.server, args, &args.disable, &SERVER_COMPONENTS)?;
     warnings.extend(no_effect(&server_keys, "this is for `kybern server`"));
     Ok(warnings)

@@ -155,3 +155,48 @@ fn every_command_has_a_man_page() {
         assert!(text.contains(expected), "{page}: {text}");
     }
 }
+
+/// Kills a child process when a test ends.
+struct KillOnDrop(std::process::Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+#[test]
+fn a_server_under_systemd_starts_its_agent_and_reports_readiness() {
+    use std::os::unix::fs::MetadataExt;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let read = |name: &str| std::fs::read_to_string(path(name)).unwrap_or_default();
+    write_program(&dir.path().join("systemctl"), "#!/bin/sh\necho \"$*\" >\"$0.log\"\n").unwrap();
+    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [api_port, peer_port] = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let (config, data_dir, kubeconfig) = (path("config.yaml"), path("data"), path("kubeconfig"));
+    let settings = format!(
+        "with-agent: true\ndata-dir: {data_dir}\nwrite-kubeconfig: {kubeconfig}\nnode-name: a\nnode-ip: 127.0.0.1\n\
+         https-listen-port: {api_port}\npeer-port: {peer_port}\n"
+    );
+    std::fs::write(&config, settings).unwrap();
+    let journal = std::fs::File::create(path("journal")).unwrap();
+    let stream = journal.metadata().map(|file| format!("{}:{}", file.dev(), file.ino())).unwrap();
+    let mut command = kybern(&["server", "--config", &config]);
+    command.env("PATH", dir.path()).env("KYBERN_READY_FILE", path("ready")).env("JOURNAL_STREAM", stream);
+    let _server = KillOnDrop(command.env_remove("KYBERN_LOG").stderr(journal).spawn().unwrap());
+    let is_ready = (0..1_200).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        dir.path().join("ready").exists()
+    });
+    assert!(is_ready, "{}", read("journal"));
+    assert_eq!(read("systemctl.log"), "start --no-block kybern-agent.service\n");
+    assert!(read("data/server/local-agent.json").contains("K10"));
+    let create = ["token", "create", "--role", "agent", "--data-dir", &data_dir, "--kubeconfig", &kubeconfig];
+    let output = kybern(&create).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let log = read("journal");
+    assert!(log.starts_with('<') && log.contains("<6> INFO kybern_roles::server: the server is up"), "{log}");
+    assert!(!log.contains("is not authorized") && !log.contains("K10"), "{log}");
+}

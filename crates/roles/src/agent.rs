@@ -49,6 +49,8 @@ pub fn run(args: AgentArgs) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("an agent needs root for containers and networks; run it with sudo");
     }
+    let own_addresses = std::iter::once(IpAddr::V4(settings.address)).chain(settings.ipv6_address.map(IpAddr::V6));
+    super::exempt_from_proxies([settings.cluster_cidr, settings.service_cidr], own_addresses);
     let runtime = super::runtime()?;
     let result = runtime.block_on(async {
         let telemetry = telemetry::start("kybern-agent", &settings.telemetry)?;
@@ -121,7 +123,7 @@ async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: Cancella
         Arc::new(kybern_support::clock::cluster_clock()?),
         Arc::new(SystemIdGenerator),
     );
-    Ok(agent.with_host_handler(Arc::new(upgrader)).run(stop).await?)
+    Ok(agent.with_host_handler(Arc::new(upgrader)).on_ready(super::unit::report_ready).run(stop).await?)
 }
 
 fn node_agent_config(settings: &AgentConfig) -> Result<Config> {

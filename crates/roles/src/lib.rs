@@ -19,16 +19,21 @@ mod request_metrics;
 pub mod server;
 mod signer;
 pub mod snapshots;
+mod startup;
 mod store_member;
 mod supervise;
 #[cfg(test)]
 mod test_server;
+mod unit;
 mod upgrade_handler;
 mod vip;
 mod witness;
 
 use anyhow::Result;
+use kybern_api::net::ClusterCidrs;
+use kybern_support::defaults::CLUSTER_DOMAIN;
 use kybern_support::runtime::AsyncRuntime;
+use std::net::IpAddr;
 use tokio_util::sync::CancellationToken;
 
 /// Returns a token that is cancelled when the process receives SIGTERM or SIGINT.
@@ -49,6 +54,14 @@ pub fn shutdown_token() -> Result<CancellationToken> {
         stop_on_signal.cancel();
     });
     Ok(stop)
+}
+
+/// Keeps HTTP proxies out of the traffic to the cluster's Services, its pods and these addresses.
+fn exempt_from_proxies(cidrs: [ClusterCidrs; 2], addresses: impl Iterator<Item = IpAddr>) {
+    let domains = [".svc".to_owned(), format!(".{CLUSTER_DOMAIN}")];
+    let ranges = cidrs.into_iter().flat_map(ClusterCidrs::ranges).map(|range| range.to_string());
+    let addresses = addresses.map(|address| address.to_string());
+    kybern_client::http::proxy::exempt_cluster(domains.into_iter().chain(ranges).chain(addresses));
 }
 
 /// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.

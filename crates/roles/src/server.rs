@@ -10,7 +10,7 @@ use super::members::{self, ServersHandler};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
 use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
-use super::{bootstrap, external, process_metrics, supervise, vip, witness};
+use super::{bootstrap, external, process_metrics, startup, supervise, vip, witness};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
@@ -55,6 +55,8 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
+    let own_addresses = std::iter::once(IpAddr::V4(config.address)).chain(config.vip);
+    super::exempt_from_proxies([config.cluster_cidr, config.service_cidr], own_addresses);
     // Client requests run on a separate runtime, so that a flood of them cannot starve the watch caches, the
     // controllers or Lease renewals. The store has threads of its own.
     let client_runtime = super::runtime()?;
@@ -104,6 +106,7 @@ pub(super) async fn serve(
     // `--token` is the one that it once joined with, and must not be stored as a new cluster's token.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
+    let agent_needs_join = startup::resume_agent(&server.config).await?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
         Some(result) => result.context("cannot become a member of the cluster")?,
         None => return Ok(()),
@@ -117,7 +120,7 @@ pub(super) async fn serve(
         .into_iter()
         .chain(kube_state_task)
         .chain(etcd_task);
-    server.run(started_tasks, stop).await
+    server.run(started_tasks, agent_needs_join, stop).await
 }
 
 /// A server whose store has started.
@@ -284,8 +287,23 @@ impl Server {
     /// # Errors
     /// Stops and fails if this server's data turns out to be damaged, because the server must not keep serving what it
     /// has already read from its store. After a restart, the store rejects all requests.
-    async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
+    async fn run(
+        self,
+        started_tasks: impl IntoIterator<Item = JoinHandle<()>>,
+        agent_needs_join: bool,
+        stop: CancellationToken,
+    ) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
+        let startup_task = {
+            let (config, api, manager) = (self.config.clone(), self.transport.clone(), self.cert_manager.clone());
+            let clock = self.snapshot_source.clock;
+            supervise::spawn("startup", &stop, move |stop| {
+                let (config, api, manager) = (config.clone(), api.clone(), manager.clone());
+                async move {
+                    stop.run_until_cancelled(startup::finish(&config, &*api, &manager, clock, agent_needs_join)).await;
+                }
+            })
+        };
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
@@ -313,7 +331,7 @@ impl Server {
         stop.cancel();
         for task in started_tasks
             .into_iter()
-            .chain([key_receiver_task, snapshot_task])
+            .chain([key_receiver_task, snapshot_task, startup_task])
             .chain(key_encryption_task)
             .chain(audit_webhook_task)
         {

@@ -6,8 +6,8 @@
 use super::certificates::{CertificateManager, KeyReceiver};
 use super::live_settings::SettingsUpdater;
 use super::store_member::{API_ADDRESS_KEY, StoreMember, ensure_member};
-use super::supervise;
 use super::upgrade_handler::WitnessMessageHandler;
+use super::{supervise, unit};
 use anyhow::{Context, Result};
 use kybern_authn::tls;
 use kybern_client::http::{HttpConfig, HttpTransport};
@@ -45,6 +45,7 @@ pub(super) async fn serve(
     let key_encryption_task = key_encryptor
         .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
     tracing::info!(address = %config.address, port = config.peer_port, "the witness is up");
+    unit::report_ready();
     stop.cancelled().await;
     for task in [reload_task, renewal_task, key_receiver_task].into_iter().chain(key_encryption_task) {
         task.await.ok();

@@ -74,6 +74,9 @@ pub struct ServerArgs {
     /// survives the loss of either one. Requires --server
     #[arg(long)]
     pub witness: bool,
+    /// Also run pods on this machine: start its agent, which then needs no server address and no token
+    #[arg(long)]
+    pub with_agent: bool,
     /// Join token for servers. On the first server: the token that other servers will join with, or only its ID.SECRET
     /// part
     #[arg(long, short = 't', env = "KYBERN_TOKEN", hide_env_values = true, value_name = "TOKEN")]

@@ -4,6 +4,8 @@
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser};
 use kybern_config::cli::{AgentArgs, Cli, Command, ServerArgs, ServerCommand};
+use kybern_config::local_server;
+use kybern_support::defaults;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -49,7 +51,7 @@ pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
     for role in ROLES {
         let path = env_file_path(role);
         let settings = match std::fs::read_to_string(&path) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound && is_enabled(role) => String::new(),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound && is_in_use(role) => String::new(),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
@@ -61,6 +63,12 @@ pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
 /// Returns the path of the file with a service's flags and variables.
 pub fn env_file_path(role: &str) -> PathBuf {
     Path::new(CONFIG_DIR).join(format!("{role}.env"))
+}
+
+/// Returns true if a role's service is enabled, or if the server starts it.
+fn is_in_use(role: &str) -> bool {
+    is_enabled(role)
+        || (role == "agent" && local_server::is_configured(Path::new(defaults::CONFIG_FILE)) && is_enabled("server"))
 }
 
 fn is_enabled(role: &str) -> bool {

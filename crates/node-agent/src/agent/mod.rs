@@ -81,6 +81,7 @@ pub struct Agent {
     probe_metrics: Arc<ProbeMetrics>,
     sync_loop: Arc<SyncLoopHeartbeat>,
     host_handler: Option<Arc<dyn HostHandler>>,
+    report_ready: fn(),
 }
 
 impl Agent {
@@ -102,6 +103,7 @@ impl Agent {
             probe_metrics: Arc::default(),
             sync_loop: Arc::default(),
             host_handler: None,
+            report_ready: || {},
         }
     }
 
@@ -109,6 +111,14 @@ impl Agent {
     #[must_use]
     pub fn with_host_handler(mut self, handler: Arc<dyn HostHandler>) -> Self {
         self.host_handler = Some(handler);
+        self
+    }
+
+    /// Sets the function that is called once the node has its certificate and its container runtime responds. After the
+    /// first start, this needs no server.
+    #[must_use]
+    pub fn on_ready(mut self, report_ready: fn()) -> Self {
+        self.report_ready = report_ready;
         self
     }
 
@@ -172,6 +182,7 @@ impl Agent {
             policies,
         };
         self.serve_node_requests(&engine, &components, &tasks);
+        (self.report_ready)();
         let outcome = self.run_components(engine, components, &tasks).await;
         if outcome.is_err() {
             tasks.cancel.cancel();
@@ -182,7 +193,7 @@ impl Agent {
     /// Creates the node's directories, and configures the kernel for the pod network.
     fn prepare_machine(&self) -> Result<()> {
         let paths = self.config.paths();
-        for dir in [paths.data_dir(), paths.state_dir()] {
+        for dir in [paths.data_dir(), paths.state_dir(), self.config.image_archive_dir.as_path()] {
             std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
         }
         if let Err(error) = directory::prepare(&paths) {
