@@ -16,8 +16,8 @@ const UNITS: [&str; 2] = ["kybern-agent.service", "kybern-server.service"];
 const PRESET: &str = "80-kybern.preset";
 /// The entry point of the image.
 const ENTRYPOINT: &str = "deploy/image/entrypoint.sh";
-/// The licences of the linked libraries, relative to `share`.
-const LICENSES_FILE: &str = "doc/kybern/third-party-licenses.txt";
+/// The file with the licences of the linked libraries.
+const LICENSES_FILE: &str = "third-party-licenses.txt";
 /// The scripts that dpkg runs.
 pub(super) const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 /// The configuration file, which dpkg does not overwrite once the user has changed it.
@@ -54,6 +54,7 @@ pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<FileT
         tree.add(format!("usr/lib/systemd/system/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
     }
     tree.add(format!("usr/lib/systemd/system-preset/{PRESET}"), sources.get(&format!("deploy/systemd/{PRESET}")));
+    tree.add(format!("usr/share/doc/kybern/{LICENSES_FILE}"), program.licenses.clone());
     add_config_and_copyright(&mut tree, sources);
     Ok(tree)
 }
@@ -63,7 +64,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> FileTree {
     let mut tree = FileTree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
     tree.add_program("usr/libexec/kybern-entrypoint", sources.get(ENTRYPOINT));
-    tree.add(format!("usr/share/{LICENSES_FILE}"), program.licenses.clone());
+    tree.add(format!("usr/share/doc/kybern/{LICENSES_FILE}"), program.licenses.clone());
     add_config_and_copyright(&mut tree, sources);
     tree
 }
@@ -86,14 +87,14 @@ pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<File
         tree.add(format!("systemd/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
     }
     tree.add("LICENSE", sources.get("LICENSE"));
+    tree.add(format!("share/kybern/{LICENSES_FILE}"), program.licenses.clone());
     Ok(tree)
 }
 
-/// Returns the completion scripts, man pages and licences, with paths relative to `share`. `zsh_directory` varies
-/// because zsh keeps completions from distribution packages apart from locally installed ones.
+/// Returns the completion scripts and man pages, with paths relative to `share`. `zsh_directory` varies because zsh
+/// keeps completions from distribution packages apart from locally installed ones.
 fn shared_files(program: &Program, zsh_directory: &str) -> Result<FileTree> {
     let mut tree = FileTree::default();
-    tree.add(LICENSES_FILE, program.licenses.clone());
     for (shell, script) in &program.completions {
         let path = match *shell {
             "bash" => "bash-completion/completions/kybern".to_owned(),

@@ -180,6 +180,7 @@ fn archive_contains_everything_that_install_sh_copies() {
     }
     assert_eq!((tree.files["install.sh"].mode, tree.files["LICENSE"].mode), (0o755, 0o644));
     assert!(tree.files.contains_key("share/zsh/site-functions/_kybern"));
+    assert_eq!(tree.files["share/kybern/third-party-licenses.txt"].content, b"MIT");
 }
 
 #[test]
