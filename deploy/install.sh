@@ -11,15 +11,18 @@ Installs Kybern and starts it as a service: a server, or an agent that runs pods
 agent if KYBERN_URL is set.
 
 Options:
-  --from SOURCE   Directory, archive or URL to install from [default: the directory of this script]
-  --with-agent    After the server, also install an agent, so that this machine runs pods
-  --no-start      Do not enable and start the service
-  --no-check      Do not check the machine first
+  --from SOURCE        Directory, archive or URL to install from [default: the directory of this script]
+  --release-key FILE   The publisher's public key. It verifies the archive, and is kept for upgrades
+                       [default: /etc/kybern/release-key.pem]
+  --with-agent         Let the server run pods too: sets `with-agent: true` in /etc/kybern/config.yaml
+  --no-start           Do not enable and start the service
+  --no-check           Do not check the machine first
 
 Variables:
   INSTALL_KYBERN_FROM, INSTALL_KYBERN_SKIP_START=true, INSTALL_KYBERN_SKIP_CHECK=true    same as the options
   INSTALL_KYBERN_EXEC    command and flags, for example "server --tls-san kube.example.com"
   KYBERN_URL, KYBERN_TOKEN, KYBERN_NODE_NAME, ...    stored as settings of the service
+  HTTPS_PROXY, HTTP_PROXY, NO_PROXY    stored for both services
 
 Examples:
   ./install.sh --with-agent
@@ -29,6 +32,7 @@ M
 }
 
 config=/etc/kybern
+stored_key=$config/release-key.pem
 prefix=/usr/local
 # On Red Hat distributions, sudo removes this directory from PATH.
 PATH=$PATH:$prefix/bin
@@ -75,10 +79,29 @@ find_files() {
   if [ -z "$from" ]; then
     command -v kybern >/dev/null || die "nothing to install; specify a directory, an archive or a URL with --from"
   elif [ -f "$from/kybern" ]; then
+    [ -z "$key" ] || die "$from is unpacked, so its signature cannot be verified; pass the archive with --from"
     files=$from
   else
     unpack
   fi
+  if [ -n "$files" ] && [ -z "$key" ]; then
+    echo "warning: the signature is not verified; pass the publisher's key with --release-key" >&2
+  fi
+}
+
+# Sets `key` to the file with the publisher's key, or to the empty string if there is none.
+find_key() {
+  if [ -z "$key" ] && { [ -e "$stored_key" ] || [ -L "$stored_key" ]; }; then key=$stored_key; fi
+  [ -n "$key" ] || return 0
+  command -v openssl >/dev/null || die "openssl is needed to verify signatures; install it"
+  openssl pkey -pubin -in "$key" -noout 2>/dev/null || die "$key is not a public key in PEM format"
+}
+
+verify_signature() { # LOCATION: verifies SHA256SUMS in the working directory
+  { [ -f "$work/SHA256SUMS" ] && fetch "$1" SHA256SUMS.sig 2>/dev/null; } ||
+    die "there is no signature; put the release's SHA256SUMS and SHA256SUMS.sig into $1"
+  openssl dgst -sha256 -verify "$key" -signature "$work/SHA256SUMS.sig" "$work/SHA256SUMS" >/dev/null 2>&1 ||
+    die "the signature of $1/SHA256SUMS does not match the key $key; download the release again from its publisher"
 }
 
 # Unpacks the archive in `from`. If `from` is a directory or its URL, picks the archive for this architecture.
@@ -100,6 +123,7 @@ unpack() {
   elif [ -z "$name" ] || is_url "$from"; then
     die "cannot read $location/SHA256SUMS; check --from"
   fi
+  if [ -n "$key" ]; then verify_signature "$location"; fi
   fetch "$location" "$name" || die "cannot fetch $location/$name"
   if [ -f "$work/SHA256SUMS" ]; then
     (cd "$work" && awk -v name="$name" '$2 == name' SHA256SUMS | sha256sum -c - >/dev/null 2>&1) ||
@@ -185,6 +209,19 @@ print_if_safe() { # VALUE: fails unless the value is safe to put in a systemd en
   printf '%s' "$1"
 }
 
+print_variables() { # NAME...: prints those that are set, as lines of an environment file
+  for name; do
+    eval "value=\${$name:-}"
+    value=$(print_if_safe "$value")
+    [ -z "$value" ] || printf '%s="%s"\n' "$name" "$value"
+  done
+}
+
+# Prints the variables that apply to a server and to the agent on its machine.
+print_shared_variables() {
+  print_variables KYBERN_NODE_NAME KYBERN_CONFIG_FILE KYBERN_OTLP_ENDPOINT KYBERN_LOG KYBERN_LOG_FORMAT
+}
+
 write_settings() { # FLAGS...: writes them to the working directory
   flags=
   for flag; do
@@ -193,32 +230,41 @@ write_settings() { # FLAGS...: writes them to the working directory
   done
   {
     echo "# Written by install.sh. Running it with new settings replaces this file."
-    for name in KYBERN_URL KYBERN_TOKEN KYBERN_AGENT_TOKEN KYBERN_NODE_NAME KYBERN_CONFIG_FILE KYBERN_OTLP_ENDPOINT \
-      KYBERN_LOG KYBERN_LOG_FORMAT; do
-      eval "value=\${$name:-}"
-      value=$(print_if_safe "$value")
-      [ -z "$value" ] || printf '%s="%s"\n' "$name" "$value"
-    done
+    print_variables KYBERN_URL KYBERN_TOKEN KYBERN_AGENT_TOKEN
+    print_shared_variables
     printf 'KYBERN_ARGS="%s"\n' "${flags% }"
-  } >"$work/settings"
+  } >"$work/$role.env"
 }
 
-stage_settings() { # ROLE
-  stage 600 "$work/settings" "$config/$1.env"
+# Stages everything that the working directory has for this machine, and lets it take effect.
+install_files() {
+  print_variables HTTPS_PROXY HTTP_PROXY NO_PROXY https_proxy http_proxy no_proxy >"$work/proxy.env"
+  # Nothing has been changed up to this point.
+  if [ -n "$files" ]; then stage_files; fi
+  for settings in server.env agent.env proxy.env; do
+    if [ -s "$work/$settings" ]; then stage 600 "$work/$settings" "$config/$settings"; fi
+  done
+  if [ -f "$work/config.yaml" ]; then stage 600 "$work/config.yaml" "$config_file"; fi
+  if [ -n "$key" ]; then stage 644 "$key" "$stored_key"; fi
   chmod 700 "$config"
+  commit
 }
+
+has_local_agent() { grep -qsiE '^with-agent: *(true|yes|on)' "$config_file"; }
 
 start_service() { # ROLE
   if [ -z "$start" ]; then
     say "start it with: systemctl enable --now kybern-$1"
   elif ! command -v systemctl >/dev/null; then
-    say "this machine has no systemd; configure its init system to run: kybern $1 (settings: $config/$1.env)"
+    say "this machine has no systemd; configure its init system to run: kybern $1 (settings: $config)"
   else
     systemctl daemon-reload
     systemctl enable "kybern-$1.service" >/dev/null 2>&1 || die "cannot enable kybern-$1; see systemctl status kybern-$1"
-    if [ -n "$changed" ]; then verb=restart; else verb=start; fi
+    # An agent that its server has just started is up to date.
+    if [ -n "$changed" ] && { [ "$1" = server ] || [ -n "$agent_was_running" ]; }; then verb=restart; else verb=start; fi
     systemctl "$verb" "kybern-$1.service" || die "kybern-$1 failed to start; see journalctl -u kybern-$1"
-    say "kybern-$1 is running; to see its log: journalctl -u kybern-$1"
+    if [ -e "/run/kybern-$1/ready" ]; then state=running; else state='not ready yet'; fi
+    say "kybern-$1 is $state; to see its log: journalctl -u kybern-$1"
   fi
 }
 
@@ -229,44 +275,37 @@ check_program() {
     die "the program does not run on this machine; it must be built for $(architecture), and needs glibc and libstdc++"
 }
 
-install_role() { # ROLE FLAGS...
-  check_program
+check_role() { # ROLE FLAGS...
   if [ "$1" = agent ]; then install_packages; fi
   if [ -n "$check" ]; then
     "$program" check "$@" || die "this machine is not ready; fix the failures above, or skip the check with --no-check"
   fi
-  role=$1
-  shift
-  write_settings "$@"
-  # Nothing has been changed up to this point.
-  if [ -n "$files" ]; then stage_files; fi
-  stage_settings "$role"
-  commit
-  start_service "$role"
 }
 
-# Installs an agent that joins through the server on this machine.
-add_agent() {
-  if [ -f "$config/agent.env" ]; then
-    start_service agent
-    return
-  fi
-  say "waiting for the server"
-  tries=0
-  until token=$(kybern token create --role agent 2>"$work/token.log"); do
-    tries=$((tries + 1))
-    [ "$tries" -lt 60 ] || die "the server is not ready after a minute: $(tail -n 1 "$work/token.log")"
-    sleep 1
+# Prepares the agent of the server on this machine, which tells it how to join.
+prepare_local_agent() { # SERVER-FLAGS...
+  # An agent that was installed on its own keeps its settings.
+  [ ! -f "$config/agent.env" ] || return 0
+  for flag; do
+    case $flag in
+      -d* | --data-dir | --data-dir=*) die "the agent needs --data-dir too; set data-dir in $config_file instead" ;;
+      --config | --config=*) die "the agent needs --config too; set KYBERN_CONFIG_FILE instead" ;;
+      --witness) die "a witness cannot have --with-agent; run install.sh agent with the address of another server" ;;
+    esac
   done
-  KYBERN_URL=$(sed -n 's/^ *server: *"\{0,1\}\([^" ]*\).*/\1/p' "$config/kybern.yaml" 2>/dev/null | head -n 1)
-  [ -n "$KYBERN_URL" ] ||
-    die "$config/kybern.yaml has no server address; run install.sh agent --server URL --token TOKEN"
-  KYBERN_TOKEN=$token
-  export KYBERN_URL KYBERN_TOKEN
-  install_role agent
+  (unset KYBERN_URL KYBERN_TOKEN && check_role agent)
+  print_shared_variables >"$work/agent.env"
+  if has_local_agent; then return; fi
+  {
+    if [ -f "$config_file" ]; then awk '!/^with-agent:/' "$config_file"; fi
+    echo 'with-agent: true'
+  } >"$work/config.yaml"
+  "$program" config validate server --config "$work/config.yaml" "$@" >/dev/null ||
+    die "cannot add \"with-agent: true\" to $config_file; add it by hand"
 }
 
-from=${INSTALL_KYBERN_FROM:-} start=1 check=1 with_agent='' changed=''
+from=${INSTALL_KYBERN_FROM:-} start=1 check=1 key='' with_agent='' changed='' agent_was_running=''
+config_file=${KYBERN_CONFIG_FILE:-$config/config.yaml}
 if [ "${INSTALL_KYBERN_SKIP_START:-}" = true ]; then start=; fi
 if [ "${INSTALL_KYBERN_SKIP_CHECK:-}" = true ]; then check=; fi
 while [ $# -gt 0 ]; do
@@ -277,6 +316,12 @@ while [ $# -gt 0 ]; do
       shift
       ;;
     --from=*) from=${1#*=} ;;
+    --release-key)
+      [ $# -gt 1 ] || die "--release-key needs a file"
+      key=$2
+      shift
+      ;;
+    --release-key=*) key=${1#*=} ;;
     --with-agent) with_agent=1 ;;
     --no-start) start= ;;
     --no-check) check= ;;
@@ -296,29 +341,44 @@ set -- ${INSTALL_KYBERN_EXEC:-} "$@"
 work=$(mktemp -d)
 trap clean_up EXIT
 trap 'exit 1' HUP INT TERM
+find_key
 find_files
 
-if [ $# = 0 ] && [ -z "${KYBERN_URL:-}" ] && { [ -f $config/server.env ] || [ -f $config/agent.env ]; }; then
-  check_program
-  if [ -n "$files" ]; then stage_files; fi
-  commit
-  for role in server agent; do
-    if [ -f "$config/$role.env" ]; then start_service "$role"; fi
-  done
-  if [ -z "$with_agent" ]; then exit 0; fi
-else
+role=
+if [ $# != 0 ] || [ -n "${KYBERN_URL:-}" ] || { [ ! -f $config/server.env ] && [ ! -f $config/agent.env ]; }; then
   case ${1:-} in
     server | agent) ;;
     '' | -*) if [ -n "${KYBERN_URL:-}" ]; then set -- agent "$@"; else set -- server "$@"; fi ;;
     *) die "unknown command $1; it must be server or agent" ;;
   esac
-  if [ "$1" = agent ] && [ -n "$with_agent" ]; then die "--with-agent is for servers"; fi
-  install_role "$@"
+  role=$1
+  shift
+  for flag; do
+    if [ "$flag" = --with-agent ]; then with_agent=1; fi
+  done
 fi
-if [ -n "$with_agent" ] && [ -n "$start" ]; then
-  # This setting is only meant for the server.
-  unset KYBERN_AGENT_TOKEN
-  add_agent
-elif [ "${role:-}" = server ] && [ -n "$start" ]; then
+# Without a role, the installed services are upgraded.
+services=$role
+if [ -z "$role" ] && [ -f $config/server.env ]; then services=server; fi
+if [ "$services" != server ] && [ -n "$with_agent" ]; then die "--with-agent is for servers"; fi
+
+check_program
+if [ -n "$role" ]; then
+  check_role "$role" "$@"
+  write_settings "$@"
+fi
+if [ "$services" = server ] && { [ -n "$with_agent" ] || has_local_agent; }; then
+  if [ -n "$role$with_agent" ]; then prepare_local_agent "$@"; fi
+  services='server agent'
+elif [ -z "$role" ] && [ -f $config/agent.env ]; then
+  services="$services agent"
+fi
+if command -v systemctl >/dev/null; then
+  case $(systemctl is-active kybern-agent.service 2>/dev/null) in activ*) agent_was_running=1 ;; esac
+fi
+install_files
+for service in $services; do start_service "$service"; done
+if [ "$role" = server ] && [ -n "$start" ]; then
   say "to add machines, run this here: kybern token create --role agent"
+  say "to open the web console, run: kybern console"
 fi

@@ -12,6 +12,7 @@ provide_node
 provide_cargo_deny
 provide KUBECTL recent_kubectl
 tests/lint/run.sh
+tests/packaging/install-script.sh
 cargo xtask verify
 if [ "${SKIP_E2E:-}" = 1 ]; then
   record_skip "all end-to-end tests and the tutorial: SKIP_E2E is set"

@@ -3,6 +3,9 @@
 
 # The first server of a cluster needs no settings.
 
+# To run pods on a server too:
+#with-agent: true
+
 # To join a cluster, set the address of one of its servers and a token from `kybern token create` on that server:
 #server: https://10.0.0.1:6443
 #token: K10...

@@ -26,7 +26,6 @@ nft 'add table inet test; add chain inet test input { type filter hook input pri
 expect 'warn  firewall' kybern check server
 nft delete table inet test
 systemctl enable --now kybern-server
-wait_for kybern token create --role agent
 token=$(kybern token create --role agent)
 expect 'has the same time' kybern check agent --server https://10.0.0.2:6443 --token "$token"
 expect_failure 'rejected the token' kybern check agent --server https://10.0.0.2:6443 \
@@ -36,6 +35,9 @@ old_pids=$(main_process kybern-server)
 expect 'Setting up kybern' dpkg --install /packages/kybern.deb
 [ "$old_pids" != "$(main_process kybern-server)" ] || die "the upgrade has not restarted the server"
 wait_for kybern token list
+echo 'with-agent: true' >>/etc/kybern/config.yaml
+systemctl restart kybern-server
+wait_for node_is_ready
 expect_failure 'confirm it with --yes' kybern uninstall
 expect 'Kybern is removed' kybern uninstall --yes
 expect_nothing_left
@@ -56,6 +58,8 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin ./install.sh --with-agent server --tls-san 'k
 [ -f '/var/log/an audit.log' ] || die "a flag with a space is not passed on"
 # The shell has cached the path where the Debian package installed the binary.
 hash -r
+[ -d /var/lib/kybern/images ] || die "install.sh has not waited for the agent"
+[ ! -e /etc/kybern/agent.env ] || die "the agent has a settings file of its own"
 wait_for node_is_ready
 say "the first node is ready after $((($(date +%s%N) - start_time) / 1000000)) ms"
 old_pids=$(main_process kybern-server kybern-agent)
