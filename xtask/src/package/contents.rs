@@ -16,6 +16,8 @@ const UNITS: [&str; 2] = ["kybern-agent.service", "kybern-server.service"];
 const PRESET: &str = "80-kybern.preset";
 /// The entry point of the image.
 const ENTRYPOINT: &str = "deploy/image/entrypoint.sh";
+/// The file with the licences of the linked libraries.
+const LICENSES_FILE: &str = "third-party-licenses.txt";
 /// The scripts that dpkg runs.
 pub(super) const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 /// The configuration file, which dpkg does not overwrite once the user has changed it.
@@ -52,6 +54,7 @@ pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<FileT
         tree.add(format!("usr/lib/systemd/system/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
     }
     tree.add(format!("usr/lib/systemd/system-preset/{PRESET}"), sources.get(&format!("deploy/systemd/{PRESET}")));
+    tree.add(format!("usr/share/doc/kybern/{LICENSES_FILE}"), program.licenses.clone());
     add_config_and_copyright(&mut tree, sources);
     Ok(tree)
 }
@@ -61,6 +64,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> FileTree {
     let mut tree = FileTree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
     tree.add_program("usr/libexec/kybern-entrypoint", sources.get(ENTRYPOINT));
+    tree.add(format!("usr/share/doc/kybern/{LICENSES_FILE}"), program.licenses.clone());
     add_config_and_copyright(&mut tree, sources);
     tree
 }
@@ -83,6 +87,7 @@ pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<File
         tree.add(format!("systemd/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
     }
     tree.add("LICENSE", sources.get("LICENSE"));
+    tree.add(format!("share/kybern/{LICENSES_FILE}"), program.licenses.clone());
     Ok(tree)
 }
 
