@@ -108,6 +108,8 @@ impl Scheduler {
             }
             while let Ok(delta) = receivers.pods.try_recv() {
                 self.handle_pod(&delta);
+                // A new leader receives all pods at once, and other tasks must run meanwhile.
+                tokio::task::coop::consume_budget().await;
             }
             while let Some(join_result) = self.tasks.try_join_next() {
                 self.handle_finished_task(join_result);

@@ -8,10 +8,10 @@
 //!
 //! Modules: `pod`, `node`, `volume` and `cluster_objects` read objects; `snapshot` is a columnar table of the nodes,
 //! with every pod that is bound or assumed to be on them; `pod_counts` and `existing_terms` hold the snapshot's counts
-//! per topology domain; `framework` has the extension points, and `plugins` has one file for each plugin; `profile`
-//! combines plugins, and `filters` runs a profile's filters; `cycle` and `preempt` make decisions, without IO; `queue`
-//! has the pending pods, and `cluster_event` has the events that may make them schedulable; `bind` does all the IO;
-//! `event_loop` turns events into decisions.
+//! per topology domain, and `label_slots` its index by label; `framework` has the extension points, and `plugins` has
+//! one file for each plugin; `profile` combines plugins, and `filters` runs a profile's filters; `cycle` and `preempt`
+//! make decisions, without IO; `queue` has the pending pods, and `cluster_event` has the events that may make them
+//! schedulable; `bind` does all the IO; `event_loop` turns events into decisions.
 //!
 //! Invariants: a decision depends only on the pod, the profile, the snapshot and random numbers; a pod is in at most
 //! one scheduling cycle at a time; after the decision, the pod is assumed to be on its node until the binding fails or
@@ -27,6 +27,7 @@ mod event_loop;
 mod existing_terms;
 mod filters;
 mod framework;
+mod label_slots;
 mod metrics;
 mod node;
 mod node_selector;

@@ -8,8 +8,9 @@ use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Maximum number of selectors whose counts are cached. The least recently used ones are evicted.
-const MAX_CACHED_SELECTORS: usize = 2048;
+/// Maximum number of selectors whose counts are cached. The least recently used ones are evicted. Each takes
+/// about 20 bytes per node.
+const MAX_CACHED_SELECTORS: usize = 256;
 
 /// Given a pod's labels, finds the selectors that may match the pod.
 #[derive(Debug, Default)]

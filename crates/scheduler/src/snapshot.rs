@@ -4,6 +4,7 @@
 
 use crate::cluster_objects::ClusterObjects;
 use crate::existing_terms::{ExistingTerm, ExistingTerms, terms_of};
+use crate::label_slots::LabelSlots;
 use crate::node::NodeInfo;
 use crate::nominations::Nominations;
 use crate::pod::PodInfo;
@@ -98,6 +99,7 @@ pub(crate) struct Snapshot {
     node_counts_by_image: HashMap<SmolStr, u32>,
     /// For each PersistentVolumeClaim, the number of placed pods that use it.
     claim_user_counts: HashMap<NamespacedName, u32>,
+    label_slots: LabelSlots,
     topologies: Topologies,
     existing_terms: ExistingTerms,
     /// Caches how many pods match each selector. Derived from the other fields.
@@ -199,8 +201,13 @@ impl Snapshot {
         self.pod_counts.borrow_mut().matching_pods_by_slot(selector, || self.count_pods(selector))
     }
     fn count_pods(&self, selector: &PodSelector) -> Vec<i64> {
-        let count_matching = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).count();
-        self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
+        let count_matching = |slot: usize| {
+            i64::try_from(self.pods[slot].iter().filter(|p| self.matches(selector, p)).count()).unwrap_or(i64::MAX)
+        };
+        let Some(label) = selector.index_label() else { return (0..self.pods.len()).map(count_matching).collect() };
+        let mut counts = vec![0; self.pods.len()];
+        self.label_slots.slots(&label).for_each(|slot| counts[slot] = count_matching(slot));
+        counts
     }
 
     /// Prepares the data for a decision about a pod: builds the topologies that the pod's terms and constraints use,
@@ -424,6 +431,7 @@ impl Snapshot {
             }
         }
         let namespace_labels = self.objects.namespace_labels(&pod.name.namespace);
+        self.label_slots.count_pod(&pod.labels, slot, sign);
         self.pod_counts.get_mut().count_pod(pod, namespace_labels, slot, sign);
         if !pod.template.affinity.is_empty() {
             let nodes = &self.nodes;
