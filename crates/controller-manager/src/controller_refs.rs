@@ -113,6 +113,7 @@ pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
         }
         keys
     })
+    .changes_only()
 }
 
 /// Returns the changed object if it has no controller and the change may allow a controller to adopt it.

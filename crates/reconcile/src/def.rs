@@ -79,12 +79,20 @@ pub struct Watch {
     pub keys: KeyFn,
     /// The indexes in which the controller looks up these objects.
     pub indexes: Vec<Index>,
+    /// True if the objects that exist when the controller starts count as changes.
+    pub includes_existing: bool,
 }
 
 impl Watch {
     /// Watches a resource. `keys` returns the keys that a change affects.
     pub fn new(resource: Resource, keys: KeyFn) -> Self {
-        Self { resource, keys, indexes: Vec::new() }
+        Self { resource, keys, indexes: Vec::new(), includes_existing: true }
+    }
+    /// Ignores the objects that exist when the controller starts. Use this if another watch then returns all the keys
+    /// that this one could. It saves a new leader a pass over all pods.
+    #[must_use]
+    pub fn changes_only(self) -> Self {
+        Self { includes_existing: false, ..self }
     }
     /// Makes the informer keep an index. Without it, each [`Store::lookup`](kybern_client::store::Store::lookup) in
     /// that index scans the objects.
@@ -103,7 +111,7 @@ impl Watch {
     }
     /// Watches a kind that the plan function reads, but whose changes do not trigger a reconciliation.
     pub fn read_only<K: Kind>() -> Self {
-        Self::mapped::<K>(|_, _| Vec::new())
+        Self::mapped::<K>(|_, _| Vec::new()).changes_only()
     }
     /// Watches objects of kind `K` that are controlled by objects of kind `O`. A change affects the keys of both the
     /// old and the new owner.

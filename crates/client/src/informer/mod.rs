@@ -187,14 +187,22 @@ impl Informer {
     /// the informer's handlers, so a change wakes a single task instead of one per handler. Handlers must not block.
     pub fn add_handler(&self, handler: Handler) {
         let mut state = self.state.lock();
-        let store = state.store.clone();
+        let existing = state.store.clone();
+        self.send_handler(&mut state, handler, existing);
+    }
+    /// Like [`Self::add_handler`], but the handler is not called for the existing objects.
+    pub fn add_change_handler(&self, handler: Handler) {
+        self.send_handler(&mut self.state.lock(), handler, Store::default());
+    }
+
+    fn send_handler(&self, state: &mut State, handler: Handler, existing: Store) {
         let handler_sender = state.handler_sender.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
             tokio::spawn(self.cancel.clone().run_until_cancelled_owned(call_handlers(self.resource.clone(), receiver)));
             sender
         });
         // Fails only after the informer was stopped.
-        _ = handler_sender.send(HandlerMessage::AddHandler(handler, store));
+        _ = handler_sender.send(HandlerMessage::AddHandler(handler, existing));
     }
 
     fn passes_filter(&self, object: &Object) -> bool {
@@ -207,19 +215,24 @@ impl Informer {
     }
 
     /// Replaces the store's contents with a new list, and publishes the differences.
-    fn replace(&self, list: List) {
-        let mut state = self.state.lock();
+    async fn replace(&self, list: List) {
+        // Only the caller's task changes the objects, so the snapshot stays current.
+        let old = self.store();
         let mut deleted_names: std::collections::BTreeSet<NamespacedName> =
-            state.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
+            old.iter().map(|i| NamespacedName::of(&i.object)).collect();
         // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
         let mut changed_items = Vec::new();
         for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
             deleted_names.remove(&name);
-            if state.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
+            if old.get(&name).is_none_or(|i| i.object.revision != object.revision) {
                 changed_items.push(self.build_item(object));
             }
+            // There may be many objects, and other tasks must run meanwhile.
+            tokio::task::coop::consume_budget().await;
         }
+        drop(old);
+        let mut state = self.state.lock();
         for item in changed_items {
             state.insert_and_publish(item);
         }
@@ -311,7 +324,7 @@ impl Reflector {
         loop {
             if !has_current_list {
                 match self.transport.list(&self.informer.resource, &self.selection).await {
-                    Ok(list) => self.informer.replace(list),
+                    Ok(list) => self.informer.replace(list).await,
                     Err(status) => {
                         failures += 1;
                         self.back_off(failures, "list", &status).await;

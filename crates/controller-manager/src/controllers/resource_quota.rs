@@ -34,7 +34,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     });
     watches.extend(other_namespaced_kinds.map(|(collection, def)| {
         let keys = Arc::new(move |delta: &Delta, view: &View| keys_for_object(&def, delta, view));
-        Watch::new(collection.resource.clone(), keys)
+        Watch::new(collection.resource.clone(), keys).changes_only()
     }));
     ControllerDef {
         name: "resourcequota-controller",

@@ -13,7 +13,7 @@ use crate::view::{PlanContext, Source, View};
 use futures::FutureExt;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::{Reason, Status};
-use kybern_client::informer::Informer;
+use kybern_client::informer::{Handler, Informer};
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::store::Delta;
 use kybern_client::transport::Transport;
@@ -137,13 +137,14 @@ impl Runtime {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
             // next change arrives or another handler is added. The handler then returns false to unregister itself.
             let (controller, key_fn) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
-            informer.add_handler(Box::new(move |delta| {
+            let handler: Handler = Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
                 if let Some(delta) = delta {
                     controller.enqueue_affected_keys(&key_fn, delta);
                 }
                 true
-            }));
+            });
+            if watch.includes_existing { informer.add_handler(handler) } else { informer.add_change_handler(handler) }
         }
         let permissions_task = Arc::clone(&controller).retry_on_permission_changes(self.permissions.0.subscribe());
         tasks.spawn(cancel.clone().run_until_cancelled_owned(permissions_task));
@@ -206,6 +207,8 @@ impl Controller {
                 (WorkResult::Failed(Vec::new()), None)
             });
             self.queue.finish(&key, result, requeue_after);
+            // A plan without writes never waits, so a long queue would keep requests from being served.
+            tokio::task::yield_now().await;
         }
     }
 

@@ -76,6 +76,26 @@ async fn worker_survives_a_panic_and_retries_the_object() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_watch_of_changes_skips_the_existing_objects() {
+    let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
+    let writer = Writer::new(Arc::clone(&transport), "test", 0);
+    let cancel = CancellationToken::new();
+    let runtime = runtime(&transport, &cancel);
+    let (sender, mut planned_names) = tokio::sync::mpsc::unbounded_channel();
+    let plan: PlanFn = Arc::new(move |_, key| {
+        sender.send(key.name.clone()).expect("the test is running");
+        Ok(Plan::none())
+    });
+    let watches = vec![Watch::primary::<ConfigMap>().changes_only()];
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 1, plan };
+    create(&writer, "earlier").await;
+    tokio::spawn(async move { runtime.run(def, cancel).await });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    create(&writer, "later").await;
+    assert_eq!(planned_names.recv().await.expect("a plan"), "later");
+}
+
+#[tokio::test(start_paused = true)]
 async fn informers_do_not_keep_a_stopped_controller_alive() {
     let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
     let cancel = CancellationToken::new();

@@ -32,7 +32,7 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![
             Watch::primary::<Deployment>().indexed(BY_SELECTED_LABEL),
             watch_claimed::<ReplicaSet, Deployment>(),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).changes_only(),
         ],
         writes: vec![
             Access::to::<Deployment>(&["update", "patch"]),

@@ -35,11 +35,12 @@ pub(crate) fn slice_controller() -> ControllerDef {
         name: "endpointslice-controller",
         watches: vec![
             Watch::primary::<Service>().indexed(TOPOLOGY_AWARE_SERVICES).indexed(BY_SELECTED_LABEL),
-            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).indexed(Index::AllLabels),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).indexed(Index::AllLabels).changes_only(),
             Watch::mapped::<EndpointSlice>(keys_for_slice),
             Watch::mapped::<Node>(move |delta, view| {
                 [keys_for_node(delta, view), watch_topology.keys_for_node(delta, view)].concat()
-            }),
+            })
+            .changes_only(),
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),
@@ -57,7 +58,7 @@ pub(crate) fn endpoints_controller() -> ControllerDef {
         name: "endpoint-controller",
         watches: vec![
             Watch::mapped::<Service>(legacy::keys_for_service).indexed(BY_SELECTED_LABEL),
-            Watch::mapped::<Pod>(keys_for_pod).indexed(Index::AllLabels),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(Index::AllLabels).changes_only(),
             Watch::primary::<Endpoints>(),
         ],
         writes: vec![Access::to::<Endpoints>(&["create", "update", "patch", "delete"])],

@@ -51,8 +51,8 @@ fn object_key(resource: &Resource, item: &Item) -> Key {
 }
 
 /// Returns the keys that a change to an object affects:
-/// - the object itself, if its owners changed and it still has any, or if it is being deleted and has a garbage
-///   collector finalizer;
+/// - the object itself, if its owners changed and one of them is missing or waits for it, or if it is being deleted and
+///   has a garbage collector finalizer;
 /// - its dependents, if it was deleted, marked for deletion or began to wait for them, or if its owners changed;
 /// - in the same cases, its owners that are being deleted, because they may be waiting for it.
 fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: &View) -> Vec<Key> {
@@ -67,7 +67,10 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
             let is_newly_deleting = metadata.deletion_timestamp.is_some() && !was_deleting;
             // A second delete request can change the propagation policy of an object that is already being deleted.
             let is_newly_waiting = graph::waits_for_dependents(metadata) && !was_waiting;
-            if (owners_changed && !metadata.owner_references.is_empty()) || graph::has_gc_finalizer(metadata) {
+            let is_solid =
+                |owner| matches!(graph::owner_state(kinds, view, owner, &metadata.namespace), graph::OwnerState::Solid);
+            if (owners_changed && !metadata.owner_references.iter().all(is_solid)) || graph::has_gc_finalizer(metadata)
+            {
                 keys.push(object_key(resource, new));
             }
             let is_update = delta.old.is_some();

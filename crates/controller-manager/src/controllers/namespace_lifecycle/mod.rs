@@ -26,7 +26,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let (aggregated_resources, expiring_resources) = (kinds.aggregated_resources(), kinds.expiring_resources());
     let mut watches =
         vec![Watch::primary::<Namespace>(), Watch::mapped::<APIService>(aggregated::keys_for_api_service)];
-    watches.extend(namespaced_resources.iter().map(|r| Watch::new(r.clone(), Arc::new(keys_for_object))));
+    watches
+        .extend(namespaced_resources.iter().map(|r| Watch::new(r.clone(), Arc::new(keys_for_object)).changes_only()));
     ControllerDef {
         name: "namespace-controller",
         watches,

@@ -34,8 +34,8 @@ pub(crate) fn def() -> ControllerDef {
         name: "node-controller",
         watches: vec![
             Watch::mapped::<Node>(keys_for_node),
-            Watch::mapped::<Lease>(keys_for_lease),
-            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
+            Watch::mapped::<Lease>(keys_for_lease).changes_only(),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).changes_only(),
         ],
         writes: vec![
             Access::to::<Node>(&["update", "patch"]),

@@ -44,7 +44,7 @@ pub(crate) fn replication_controller_def() -> ControllerDef {
 fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
     ControllerDef {
         name,
-        watches: vec![Watch::primary::<K>().indexed(BY_SELECTED_LABEL), pod_watch::<K>()],
+        watches: vec![Watch::primary::<K>().indexed(BY_SELECTED_LABEL), pod_watch::<K>().changes_only()],
         writes: vec![
             Access::to::<K>(&["update", "patch"]),
             Access::subresource::<K>("status", &["update", "patch"]),

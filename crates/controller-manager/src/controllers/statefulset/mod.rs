@@ -34,7 +34,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "statefulset-controller",
         watches: vec![
             Watch::primary::<StatefulSet>().indexed(BY_SELECTED_LABEL),
-            pod_watch(),
+            pod_watch().changes_only(),
             // Changes to revisions do not requeue their StatefulSet.
             Watch::read_only::<ControllerRevision>(),
             Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
