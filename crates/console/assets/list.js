@@ -17,6 +17,8 @@ import { followList, keyOf } from './watch.js';
 
 /** Columns that kubectl only shows with `-o wide`, but which are useful here. */
 const EXTRA_COLUMNS = new Set(['pods Node', 'nodes Internal-IP']);
+/** Columns that the page's own age column replaces, or that are rarely set and push it out of view. */
+const OMITTED_COLUMNS = new Set(['Age', 'Created At', 'VolumeAttributesClass']);
 /** The column that narrow screens show next to the name is the first of these, or else the first of all. */
 const KEY_COLUMNS = ['Status', 'Phase', 'Ready', 'Hosts', 'Type'];
 const TONES = { Running: 'good', Ready: 'good', Active: 'good', Bound: 'good', True: 'good', Complete: 'good' };
@@ -126,7 +128,7 @@ function tableColumns(resource, definitions, hasNamespace, extra) {
   const name = { title: 'Name', text: ({ metadata }) => metadata.name, cell: (item) => objectLink(resource, item) };
   const columns = definitions.flatMap(({ name: title, priority }, index) => {
     if (priority > 0 && !EXTRA_COLUMNS.has(`${resource.plural} ${title}`)) return [];
-    if ((index === 0 && title === 'Name') || title === 'Age') return [];
+    if ((index === 0 && title === 'Name') || OMITTED_COLUMNS.has(title)) return [];
     const text = ({ cells }) => toText(cells?.[index]);
     const isPodStatus = resource.knownKind === 'Pod' && title === 'Status';
     const toneOf = (item) => (isPodStatus ? podState(item).tone : tone(text(item)));
