@@ -21,7 +21,7 @@ pub enum Error {
     /// The inline data in the named field is not valid base64.
     #[error("{0} is not base64")]
     Base64(&'static str, #[source] base64::DecodeError),
-    /// The settings contradict each other, or the server's URL is not valid.
+    /// The settings contradict each other or are not supported, or the server's URL is not valid.
     #[error("{0}")]
     Invalid(&'static str),
     /// rustls rejects the keys or certificates.
@@ -115,6 +115,20 @@ pub struct User {
     /// Bearer token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// The user to impersonate. This client cannot impersonate, and reads the field only to refuse it.
+    #[serde(rename = "as", skip_serializing_if = "Option::is_none")]
+    pub impersonate: Option<String>,
+    /// A credential plugin. This client runs none, and reads the field only to report that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exec: Option<ExecPlugin>,
+}
+
+/// A program that provides a user's credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExecPlugin {
+    /// The program's name or path.
+    pub command: String,
 }
 
 /// A cluster and a user.
@@ -206,7 +220,7 @@ impl Kubeconfig {
     /// Returns the connection settings of the current context.
     ///
     /// # Errors
-    /// If an entry is missing, or the keys are invalid.
+    /// If an entry is missing, the keys are invalid, or the user needs impersonation or a credential plugin.
     pub fn http_config(&self) -> Result<HttpConfig, Error> {
         let context = &find("context", &self.contexts, &self.current_context)?.context;
         let cluster = &find("cluster", &self.clusters, &context.cluster)?.cluster;
@@ -216,6 +230,15 @@ impl Kubeconfig {
         let cert = read_pem("client-certificate", &user.client_certificate_data, &user.client_certificate)?;
         let key = read_pem("client-key", &user.client_key_data, &user.client_key)?;
         let identity = cert.as_deref().zip(key.as_deref());
+        if user.impersonate.as_deref().is_some_and(|name| !name.is_empty()) {
+            // Requests would otherwise have all the rights of the credentials.
+            return Err(Error::Invalid("the kubeconfig's `as` is not supported; use that user's own credentials"));
+        }
+        if user.exec.is_some() && identity.is_none() && user.token.is_none() {
+            return Err(Error::Invalid(
+                "the kubeconfig's `exec` is not supported; use a token or a client certificate",
+            ));
+        }
         let tls = crate::http::tls_config(ca.as_deref().unwrap_or_default(), identity)?;
         let mut config = HttpConfig::new(vec![cluster.server.clone()], tls);
         if let Some(token) = user.token.clone() {
@@ -296,6 +319,20 @@ mod tests {
         let merged = first.merge(kubeconfig("b", "https://b:1")).merge(kubeconfig("a", "https://other:1"));
         let servers: Vec<&str> = merged.clusters.iter().map(|c| c.entry.cluster.server.as_str()).collect();
         assert_eq!((servers, merged.current_context.as_str()), (vec!["https://a:1", "https://b:1"], "b"));
+    }
+
+    #[test]
+    fn impersonation_and_credential_plugins_are_refused() {
+        let error = |user: &str| {
+            let text = format!(
+                "clusters: [{{name: c, cluster: {{server: 'https://a'}}}}]\nusers: [{{name: u, user: {user}}}]\n\
+                 contexts: [{{name: x, context: {{cluster: c, user: u}}}}]\ncurrent-context: x\n"
+            );
+            Kubeconfig::parse(&text).unwrap().http_config().err().map(|e| e.to_string()).unwrap_or_default()
+        };
+        assert!(error("{token: t, as: viewer}").contains("`as` is not supported"));
+        assert!(error("{exec: {command: login, args: [a]}}").contains("`exec` is not supported"));
+        assert!(!error("{token: t, as: '', exec: {command: login}}").contains("is not supported"));
     }
 
     #[tokio::test]
