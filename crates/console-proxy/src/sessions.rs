@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the code of a link is valid.
+/// Lifetime of a login link's code.
 const CODE_LIFETIME: Duration = Duration::from_secs(600);
 const NEW_LINK_REMEDY: &str = "press Enter in the terminal where \"kybern console\" runs, to get a new link";
 

@@ -25,7 +25,7 @@ pub enum MemberRole {
     #[default]
     #[serde(rename = "votes")]
     Follower,
-    /// Is still catching up, and has no vote.
+    /// A new member that is copying the data and does not vote yet.
     #[serde(rename = "joins")]
     Learner,
     /// Votes, but stores only the log.

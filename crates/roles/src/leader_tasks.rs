@@ -34,8 +34,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed write is retried while the cluster starts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long the controllers and the scheduler wait for the default objects, which include their roles. The wait must
-/// end, because a webhook that blocks those objects may itself need the controllers.
+/// Timeout for creating the default roles, after which the controllers and the scheduler start anyway. A webhook that
+/// blocks the roles may itself need the controllers.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The dependencies of the tasks that run on the leader.

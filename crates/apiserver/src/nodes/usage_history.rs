@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long samples are kept, in milliseconds.
+/// Maximum age of a sample, in milliseconds.
 const RETENTION_MS: i64 = 3_600_000;
 /// The interval is one minute for every this many nodes.
 const NODES_PER_MINUTE: usize = 500;

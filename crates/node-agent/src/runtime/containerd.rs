@@ -128,7 +128,7 @@ impl Containerd {
         Ok(containerd)
     }
 
-    /// Has containerd decode a configuration without starting, which finds values of the wrong type.
+    /// Checks a configuration with `containerd config dump`, which rejects values of the wrong type.
     async fn validate(&self, config: &drop_ins::MergedConfig) -> Result<()> {
         let dir = self.paths.containerd_state();
         let file = tempfile::NamedTempFile::new_in(&dir).map_err(Error::file("create a file in", &dir))?;

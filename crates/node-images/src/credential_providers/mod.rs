@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-/// How long a pull waits for a provider, as in the kubelet.
+/// Timeout for a provider's response, as in the kubelet.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit for each of a provider's output streams.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;

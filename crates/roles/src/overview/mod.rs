@@ -42,9 +42,9 @@ const CLUSTER_NAME_ANNOTATION: &str = "kybern.io/cluster-name";
 const USER_AGENT: &str = "kybern-overview";
 /// Maximum number of overviews that a server computes at once.
 const MAX_CONCURRENT: usize = 2;
-/// How long a request waits for its turn.
+/// Maximum time that a request is queued behind other overviews.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a quorum. This is longer than a leader election takes.
+/// Timeout for the quorum check. This is longer than a leader election takes.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
