@@ -17,8 +17,9 @@ command -v python3 >/dev/null || die "python3 is missing: apt-get install python
 sys=$(source_dir librocksdb-sys)
 lz4=$(source_dir lz4-sys)/liblz4/lib
 # Put each function in its own section, so that the linker can drop unused ones.
-flags='-O2 -ffunction-sections -fdata-sections'
-version="$(basename "$sys") $flags"
+# Do not add -msse4.2: RocksDB would use it without testing the CPU, and the default CPU of QEMU and Proxmox lacks it.
+flags="${ROCKSDB_OPT_LEVEL:--O2} -ffunction-sections -fdata-sections"
+version="$(basename "$sys") $(basename "${CXX:-g++}") $flags"
 stamp=$ROCKSDB_LIB_DIR/version
 if [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$version" ]; then
   exit 0
@@ -33,17 +34,16 @@ grep -v '^util/build_version.cc$' "$sys/rocksdb_lib_sources.txt" | sed '/^\s*$/d
 cp "$sys/build_version.cc" "$work/build_version.cc"
 
 cat >"$work/Makefile" <<M
-CXXFLAGS = $flags -std=c++20 -fPIC -msse4.2 -include cstdint -w -DNDEBUG -DLZ4 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION \\
+CXXFLAGS = $flags -std=c++20 -fPIC -include cstdint -w -DNDEBUG -DLZ4 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION \\
   -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT \\
   -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT \\
   -I$sys/rocksdb/include -I$sys/rocksdb -I$sys/rocksdb/third-party/gtest-1.8.1/fused-src -I$sys -I$lz4
 OBJS = \$(patsubst %.cc,%.o,\$(wildcard $work/*.cc))
 all: \$(OBJS)
-	rm -f $work/librocksdb.a && ar rcs $work/librocksdb.a \$(OBJS)
+	rm -f $work/librocksdb.a && \$(AR) rcs $work/librocksdb.a \$(OBJS)
 %.o: %.cc
 	@\$(CXX) \$(CXXFLAGS) -c \$< -o \$@ && echo "  \$(notdir \$<)"
 M
-[ "$(uname -m)" = x86_64 ] || sed -i 's/-msse4.2//' "$work/Makefile"
 make -s -j"$(nproc)" -f "$work/Makefile" all
 mv "$work/librocksdb.a" "$ROCKSDB_LIB_DIR/librocksdb.a"
 echo "$version" >"$stamp"
