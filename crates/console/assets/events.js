@@ -25,10 +25,17 @@ export function showEvents(main, { query }, signal) {
     {
       title: 'Object',
       text: objectName,
+      maxWidth: 31,
       cell: (event) => el('a', { href: href([...referencePath(event.involvedObject), 'events']) }, objectName(event)),
     },
     ...(namespace ? [] : [namespaceColumn()]),
-    { title: 'Reason', text: ({ reason, type }) => `${reason ?? ''} (${type})`, cell: reasonText, extraWidth: -6 },
+    {
+      title: 'Reason',
+      text: ({ reason, type }) => `${reason ?? ''} (${type})`,
+      cell: reasonText,
+      extraWidth: -6,
+      maxWidth: 19,
+    },
     { title: 'Message', text: ({ message }) => message ?? '', isMinor: true, isFlexible: true },
     { title: 'Count', text: occurrences, isMinor: true },
     {

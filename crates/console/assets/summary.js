@@ -18,6 +18,8 @@ import { followList, keyOf } from './watch.js';
 /** @import { KubeObject } from './resources.js' */
 
 const EXCERPT_LINES = 5;
+/** The data and rules of these kinds need the whole width of the page. */
+const WIDE_KINDS = ['ConfigMap', 'Secret', 'Role', 'ClusterRole'];
 
 /**
  * Returns the sum of the containers' limits, or 0 if any container has no limit.
@@ -135,5 +137,5 @@ export async function showSummary(view) {
     followTable(pods, podResource, namespace, { query: { ...query, includeObject }, signal, onchange });
     main.append(card(['Pods', pods.count], pods.message, pods.table.node));
   }
-  main.append(el('div', { class: 'columns' }, left, right));
+  main.append(el('div', { class: WIDE_KINDS.includes(kind) ? 'stack' : 'columns' }, left, right));
 }

@@ -45,6 +45,7 @@ export function matcher(filter) {
  * - `cell(item)`, optional: an element to show instead of the text;
  * - `isMinor`, optional: hidden on narrow screens;
  * - `extraWidth`, optional: characters of room for what `cell` shows next to the text;
+ * - `maxWidth`, optional: in characters, to leave room for a flexible column;
  * - `isFlexible`, optional: takes the width that the other columns leave;
  * - `isControl`, optional: a narrow column of buttons, without a visible title.
  */
@@ -173,7 +174,7 @@ export class Table {
     for (let i = 0; i < this.#sortedItems.length; i += step) {
       this.#columns.forEach((column, index) => {
         const width = String(column.text(this.#sortedItems[i])).length * 0.9 + 4 + (column.extraWidth ?? 0);
-        this.#widths[index] = Math.max(this.#widths[index], width);
+        this.#widths[index] = Math.max(this.#widths[index], Math.min(width, column.maxWidth ?? MAX_WIDTH));
       });
     }
     let total = 0;
