@@ -271,8 +271,17 @@ start_service() { # ROLE
 # Sets `program` to the binary to install, and checks that it runs on this machine.
 check_program() {
   program=${files:+$files/}kybern
-  "$program" --version >/dev/null ||
-    die "the program does not run on this machine; it must be built for $(architecture), and needs glibc and libstdc++"
+  if "$program" --version >/dev/null 2>"$work/error"; then return; fi
+  # The field e_machine of the ELF header.
+  case $(od -An -tx1 -j18 -N2 "$program" 2>/dev/null) in
+    ' 3e 00') built_for=amd64 ;;
+    ' b7 00') built_for=arm64 ;;
+    *) built_for=$(architecture) ;;
+  esac
+  [ "$built_for" = "$(architecture)" ] ||
+    die "the program does not run on this machine: it is built for $built_for; use the archive for $(architecture)"
+  cause=$(head -n 1 "$work/error")
+  die "the program does not run on this machine${cause:+: $cause}; use a portable build for $(architecture)"
 }
 
 check_role() { # ROLE FLAGS...

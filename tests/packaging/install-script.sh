@@ -56,6 +56,14 @@ expect 1 'is damaged' --from changed --release-key publisher.pem
 (cd changed && sha256sum kybern-* >SHA256SUMS)
 expect 1 'does not match the key' --from changed --release-key publisher.pem
 expect 1 'set data-dir in' --with-agent server --data-dir /data
+
+say "testing that install.sh says why a program does not run"
+cp -r kybern-1.2.3 foreign
+if [ "$(architecture)" = amd64 ]; then other=arm64 machine='\xb7'; else other=amd64 machine='\x3e'; fi
+{ head -c 18 /bin/true && printf '%b\0' "$machine"; } >foreign/kybern
+expect 1 "it is built for $other; use the archive for $(architecture)" --from foreign
+stand_in foreign/kybern 'echo "GLIBC_2.99 not found" >&2; exit 1'
+expect 1 'GLIBC_2.99 not found; use a portable build' --from foreign
 if [ -e /etc/kybern ] || [ -e /usr/local/bin ]; then die "a failed installation has left files behind"; fi
 
 say "testing a server with an agent, behind a proxy"
