@@ -15,7 +15,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
-    # The programs need the C library that they were built with, or a newer one. The image's base layer needs mounts.
+    # The image's base layer needs mounts.
     container:
       image: rust:1-bookworm
       options: --privileged
@@ -23,6 +23,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - name: Build the packages
         shell: bash
         run: |
@@ -30,7 +34,7 @@ jobs:
           deploy/setup.sh
           . deploy/env.sh
           cargo fetch --locked
-          cargo xtask package --out packages
+          cargo xtask package --arch "$(architecture)" --out packages
           rm packages/SHA256SUMS
       - uses: actions/upload-artifact@v4
         with:

@@ -1,9 +1,11 @@
 //! Project tasks: `cargo xtask verify` checks everything and changes nothing, `cargo xtask fix` changes files.
 
+mod architecture;
 mod bench;
 mod compare;
 mod csi_driver;
 mod deps;
+mod linkage;
 mod optimize;
 mod package;
 mod pages;

@@ -3,18 +3,26 @@
 //! decide what to inline, which saves CPU time. The counts differ from run to run, so such a binary can be reproduced
 //! only from its saved profile.
 
+use crate::architecture::Architecture;
+use crate::linkage::Linkage;
 use crate::programs::{command_stdout, target_dir};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The cargo profile for both builds. It has to be the same, because it is part of the name of every function.
 const CARGO_PROFILE: &str = "dist";
+/// The script that runs a command with the compilers for a portable binary.
+const PORTABLE_SCRIPT: &str = "deploy/portable.sh";
 
 /// Options for building the optimised binary.
 #[derive(Args)]
 pub struct OptimizeArgs {
+    /// Build a portable binary for this architecture: it runs with glibc 2.28 and without libstdc++. Needs micromamba
+    /// [default: build with this machine's compilers and libraries]
+    #[arg(long, value_enum)]
+    pub(crate) arch: Option<Architecture>,
     /// Use profile-guided optimisation, which takes twice as long and needs root and llvm-tools
     #[arg(long)]
     pgo: bool,
@@ -33,15 +41,19 @@ pub struct OptimizeArgs {
 pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
     let profile = match &args.pgo_profile {
         Some(file) => file.canonicalize().with_context(|| format!("--pgo-profile {}", file.display()))?,
-        None if args.pgo => record_profile().context("--pgo")?,
-        None => return cargo_build(&[]),
+        None if args.pgo => record_profile(args.arch).context("--pgo")?,
+        None => return cargo_build(args.arch, &[]),
     };
     println!("==> building with the profile {}", profile.display());
-    cargo_build(&[format!("-Cprofile-use={}", profile.display())])
+    cargo_build(args.arch, &[format!("-Cprofile-use={}", profile.display())])
 }
 
 /// Builds and trains the instrumented binary. Returns the path of the profile.
-fn record_profile() -> Result<PathBuf> {
+fn record_profile(portable_for: Option<Architecture>) -> Result<PathBuf> {
+    ensure!(
+        portable_for.is_none_or(Architecture::is_host),
+        "cannot train a binary of another architecture; leave out --pgo"
+    );
     ensure!(nix::unistd::geteuid().is_root(), "the training run needs root");
     let llvm_profdata = find_llvm_profdata()?;
     let directory = target_dir()?.join("pgo");
@@ -49,7 +61,7 @@ fn record_profile() -> Result<PathBuf> {
     println!("==> building an instrumented binary");
     // The default leaves too little room to record the targets of all indirect calls.
     let flags = [format!("-Cprofile-generate={}", counts.display()), "-Cllvm-args=-vp-counters-per-site=4".to_owned()];
-    let program = cargo_build(&flags)?;
+    let program = cargo_build(portable_for, &flags)?;
     println!("==> training; instrumented code is slow, so ignore the figures");
     train(&program, &counts)?;
     command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).arg(&profile).arg(&counts))?;
@@ -100,20 +112,34 @@ fn ask_rustc(what: &str) -> Result<String> {
 }
 
 /// Builds `kybern` with `rustflags` in addition to those in `.cargo/config.toml`, and returns its path.
-fn cargo_build(rustflags: &[String]) -> Result<PathBuf> {
+fn cargo_build(portable_for: Option<Architecture>, rustflags: &[String]) -> Result<PathBuf> {
     // With an explicit target, the flags do not apply to build scripts and macros.
-    let target = ask_rustc("host-tuple")?;
+    let (mut cargo, target) = match portable_for {
+        Some(architecture) => {
+            let mut script = Command::new(PORTABLE_SCRIPT);
+            script.args([architecture.name(), "cargo"]);
+            (script, format!("{}-unknown-linux-gnu", architecture.machine()))
+        }
+        None => (Command::new("cargo"), ask_rustc("host-tuple")?),
+    };
     let setting = format!("target.{target}.rustflags={}", serde_json::to_string(rustflags)?);
-    let status = Command::new("cargo")
+    let status = cargo
         .args(["build", "--locked", "--package", "kybern", "--bin", "kybern", "--profile", CARGO_PROFILE])
         .args(["--target", &target, "--config", &setting])
         .status()
         .context("cannot run cargo")?;
+    ensure!(status.success() || portable_for.is_none(), "cannot build a portable binary; see the error above");
     ensure!(
         status.success(),
         "cannot build kybern; deploy/setup.sh installs what the build needs, and deploy/env.sh sets its variables"
     );
-    Ok(target_dir()?.join(target).join(CARGO_PROFILE).join("kybern"))
+    let binary = target_dir()?.join(target).join(CARGO_PROFILE).join("kybern");
+    if portable_for.is_some()
+        && let Some(problems) = Linkage::read(&binary)?.portability_problems()
+    {
+        bail!("{} is not portable: it {problems}; check RUSTFLAGS and cargo's linker settings", binary.display());
+    }
+    Ok(binary)
 }
 
 #[cfg(test)]

@@ -56,3 +56,38 @@ fn dpkg_and_tar_read_the_packages() {
     assert!(sums.contains(&format!("{}  {name}\n", sum.split(' ').next().unwrap())), "{sums}");
     std::fs::remove_dir_all(dir).unwrap();
 }
+
+/// The binary is only an ELF header, and a script takes the place of QEMU.
+#[test]
+fn a_binary_of_another_architecture_is_recognised() {
+    let (name, emulator, machine) =
+        if cfg!(target_arch = "x86_64") { ("arm64", "qemu-aarch64", 183) } else { ("amd64", "qemu-x86_64", 62) };
+    let dir = std::env::temp_dir().join(format!("kybern-foreign-package-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    let (binary, out) = (dir.join("program"), dir.join("out"));
+    let package = |machine: u8, kind: &str, path: &str| {
+        let mut header = b"\x7fELF\x02\x01\x01".to_vec();
+        header.resize(64, 0);
+        header[18] = machine;
+        std::fs::write(&binary, header).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        command.current_dir("..").args(["package", kind, "--binary"]).arg(&binary).arg("--out").arg(&out);
+        command.env("QEMU_LD_PREFIX", &dir);
+        let output = command.env("PATH", path).env("SOURCE_DATE_EPOCH", "1700000000").output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+    };
+    let path = dir.to_str().unwrap();
+    assert!(package(40, "deb", path).unwrap_err().contains("not a Linux program for amd64 or arm64"));
+    assert!(package(machine, "image", path).unwrap_err().contains("pass the layer with --base"));
+    assert!(package(machine, "deb", path).unwrap_err().contains("apt-get install qemu-user"));
+    assert!(!out.exists());
+
+    std::fs::write(dir.join("script"), PROGRAM.replace("case $1", "shift; case $1")).unwrap();
+    run("install", &[&format!("{path}/script"), &format!("{path}/{emulator}")]);
+    assert!(package(machine, "deb", path).unwrap_err().contains("its glibc is missing"));
+    run("install", &["-D", "/dev/null", &format!("{path}/lib/libc.so.6")]);
+    package(machine, "deb", &format!("{path}:{}", std::env::var("PATH").unwrap())).unwrap();
+    let deb = format!("{path}/out/kybern_1.2.3_{name}.deb");
+    assert_eq!(run("dpkg-deb", &["--field", &deb, "Architecture"]).trim(), name);
+    std::fs::remove_dir_all(dir).unwrap();
+}

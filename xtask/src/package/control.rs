@@ -3,7 +3,7 @@
 use super::Program;
 use super::archive::FileTree;
 use super::contents::{CONFIG_FILE, MAINTAINER_SCRIPTS, Sources};
-use memchr::memmem;
+use crate::linkage::Linkage;
 
 /// Each pair holds a number N and the version of libstdc++6 that introduced the symbol version `GLIBCXX_3.4.N`.
 const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
@@ -45,27 +45,17 @@ fn control_text(program: &Program, data: &FileTree) -> String {
         program.version,
         program.architecture,
         bytes.div_ceil(1024),
-        library_dependencies(&program.binary),
+        library_dependencies(&program.linkage),
     )
 }
 
 /// Returns the `Depends` entries for the libraries that the binary links to, with the minimum versions that it needs.
-fn library_dependencies(binary: &[u8]) -> String {
-    let libc = highest_version(binary, b"GLIBC_2.").unwrap_or_default();
-    let glibcxx = highest_version(binary, b"GLIBCXX_3.4.").unwrap_or_default();
+fn library_dependencies(linkage: &Linkage) -> String {
+    let common = format!("libc6 (>= 2.{}), libgcc-s1", linkage.glibc.unwrap_or_default());
+    let Some(glibcxx) = linkage.glibcxx else { return common };
     let entry = LIBSTDCXX_VERSIONS.iter().find(|(version, _)| glibcxx <= *version).or(LIBSTDCXX_VERSIONS.last());
     let libstdcxx = entry.map_or("", |(_, version)| version);
-    format!("libc6 (>= 2.{libc}), libgcc-s1, libstdc++6 (>= {libstdcxx})")
-}
-
-/// Returns the highest number that follows `prefix` in the binary's symbol versions, such as 34 in `GLIBC_2.34`.
-fn highest_version(binary: &[u8], prefix: &[u8]) -> Option<u32> {
-    let number_at = |offset: usize| {
-        let digits: Vec<u8> =
-            binary[offset + prefix.len()..].iter().copied().take(4).take_while(u8::is_ascii_digit).collect();
-        String::from_utf8(digits).ok()?.parse().ok()
-    };
-    memmem::find_iter(binary, prefix).filter_map(number_at).max()
+    format!("{common}, libstdc++6 (>= {libstdcxx})")
 }
 
 #[cfg(test)]
@@ -74,8 +64,9 @@ mod tests {
 
     #[test]
     fn library_dependencies_are_derived_from_symbol_versions() {
-        let binary = b"\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GLIBCXX_3.4.11\0GLIBCXX_3.4.30\0GLIBC_PRIVATE\0GLIBC_2.";
-        assert_eq!(library_dependencies(binary), "libc6 (>= 2.34), libgcc-s1, libstdc++6 (>= 12)");
-        assert!(library_dependencies(b"GLIBCXX_3.4.99").ends_with("libstdc++6 (>= 15)"));
+        let depends = |glibcxx| library_dependencies(&Linkage { glibc: Some(28), glibcxx, ..Linkage::default() });
+        assert_eq!(depends(None), "libc6 (>= 2.28), libgcc-s1");
+        assert_eq!(depends(Some(30)), "libc6 (>= 2.28), libgcc-s1, libstdc++6 (>= 12)");
+        assert!(depends(Some(99)).ends_with("libstdc++6 (>= 15)"));
     }
 }

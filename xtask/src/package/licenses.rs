@@ -7,6 +7,7 @@ use std::path::Path;
 
 const HEADING: &str = "\
     Kybern is built from the libraries below, and from Rust's standard library (MIT OR Apache-2.0).\n\
+    Portable builds also contain GCC's libstdc++ (GPL-3.0-or-later WITH GCC-exception-3.1).\n\
     Not every library is used on every platform. Where a library offers a choice, Kybern uses it under a permissive\n\
     licence. The source code of each library is at https://crates.io/crates/NAME/VERSION.\n\n";
 /// The beginnings of the names of licence files, in upper case.

@@ -10,9 +10,11 @@ mod licenses;
 #[cfg(test)]
 mod tests;
 
+use crate::architecture::{Architecture, ELF_MAGIC};
+use crate::linkage::Linkage;
 use crate::optimize::{self, OptimizeArgs};
 use crate::programs::{command_stdout, target_dir};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ struct Program {
     /// The architecture as Debian names it. The packages' file names use it too.
     architecture: &'static str,
     binary: Vec<u8>,
+    linkage: Linkage,
     /// Completion scripts by shell.
     completions: BTreeMap<&'static str, Vec<u8>>,
     /// Man pages by file name.
@@ -55,8 +58,8 @@ pub struct PackageArgs {
     /// The packages to build [default: all]
     #[arg(value_enum)]
     kinds: Vec<PackageKind>,
-    /// Package this binary instead of building one
-    #[arg(long, conflicts_with_all = ["pgo", "pgo_profile", "no_pgo"])]
+    /// Package this binary instead of building one; its architecture is detected
+    #[arg(long, conflicts_with_all = ["arch", "pgo", "pgo_profile", "no_pgo"])]
     binary: Option<PathBuf>,
     #[command(flatten)]
     optimize: OptimizeArgs,
@@ -68,21 +71,46 @@ pub struct PackageArgs {
     base: Option<PathBuf>,
 }
 
+impl PackageArgs {
+    /// Returns the architecture of the packages.
+    fn architecture(&self) -> Result<Architecture> {
+        let Some(binary) = &self.binary else {
+            return self.optimize.arch.map_or_else(Architecture::host, Ok);
+        };
+        let read = || Architecture::of_program(&std::fs::read(binary)?);
+        read().map_err(|error| anyhow!("cannot package {}: {error}", binary.display()))
+    }
+}
+
 /// Builds packages.
 ///
 /// # Errors
 /// Fails if the program cannot be built or run, or a file cannot be written.
 pub fn run(args: PackageArgs) -> Result<()> {
+    let architecture = args.architecture()?;
+    let kinds = if args.kinds.is_empty() { PackageKind::value_variants() } else { args.kinds.as_slice() };
+    ensure!(
+        architecture.is_host() || args.base.is_some() || !kinds.contains(&PackageKind::Image),
+        "cannot build the {} image: its lower layer needs a machine of that architecture; \
+         pass the layer with --base, or leave the image out with `cargo xtask package deb archive`",
+        architecture.name()
+    );
+    architecture.check_emulator()?;
     let binary = match args.binary {
         Some(binary) => std::path::absolute(binary)?,
         None => optimize::build(&args.optimize)?,
     };
     let out = args.out.map_or_else(|| target_dir().map(|target| target.join("package")), Ok)?;
-    let program = Program::inspect(&binary)?;
+    let program = Program::inspect(&binary, architecture)?;
+    if let Some(problems) = program.linkage.portability_problems() {
+        eprintln!(
+            "warning: the binary {problems}; for older distributions, build it with --arch {}",
+            program.architecture
+        );
+    }
     println!("{} ({:.1} MB)", binary.display(), megabytes(&program.binary));
     std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
     let (sources, mtime) = (contents::Sources::read(Path::new("."))?, source_date()?);
-    let kinds = if args.kinds.is_empty() { PackageKind::value_variants() } else { args.kinds.as_slice() };
     let mut checksums = BTreeMap::new();
     for kind in kinds {
         let (name, content) = match kind {
@@ -173,8 +201,8 @@ fn source_date() -> Result<u64> {
 
 impl Program {
     /// Runs the program to get its version, completion scripts and man pages.
-    fn inspect(binary: &Path) -> Result<Self> {
-        let run = |arguments: &[&str]| command_stdout(Command::new(binary).args(arguments));
+    fn inspect(binary: &Path, architecture: Architecture) -> Result<Self> {
+        let run = |arguments: &[&str]| command_stdout(architecture.command(binary).args(arguments));
         let version = run(&["--version"])?;
         let version = version.trim().strip_prefix("kybern ").context("the program is not kybern")?.to_owned();
         let completions = SHELLS.map(|shell| Ok((shell, run(&["completion", shell])?.into_bytes())));
@@ -182,15 +210,12 @@ impl Program {
         std::fs::create_dir_all(&directory)?;
         let man_pages = run(&["man", &directory.display().to_string()]).and_then(|_| read_directory(&directory));
         std::fs::remove_dir_all(&directory)?;
+        let content = std::fs::read(binary)?;
         Ok(Self {
             version,
-            // The program has just run on this machine, so it was built for this machine's architecture.
-            architecture: match std::env::consts::ARCH {
-                "x86_64" => "amd64",
-                "aarch64" => "arm64",
-                other => other,
-            },
-            binary: std::fs::read(binary)?,
+            architecture: architecture.name(),
+            linkage: if content.starts_with(ELF_MAGIC) { Linkage::read(binary)? } else { Linkage::default() },
+            binary: content,
             completions: completions.into_iter().collect::<Result<_>>()?,
             man_pages: man_pages?,
             licenses: licenses::collect(&crate::deps::metadata()?)?,

@@ -19,7 +19,8 @@ fn program() -> Program {
     Program {
         version: "1.2.3".into(),
         architecture: "amd64",
-        binary: b"#!/bin/sh\n# GLIBC_2.34 GLIBCXX_3.4.30\n".to_vec(),
+        binary: b"#!/bin/sh\n".to_vec(),
+        linkage: Linkage { glibc: Some(34), glibcxx: Some(30), ..Linkage::default() },
         completions: SHELLS.map(|shell| (shell, shell.as_bytes().to_vec())).into(),
         man_pages: [("kybern.1".to_owned(), b".TH kybern 1\n".to_vec())].into(),
         licenses: "MIT".into(),
