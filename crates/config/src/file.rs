@@ -26,7 +26,7 @@ pub(super) struct ConfigFile {
 }
 
 /// Returns the flags of both roles.
-fn flags() -> impl Iterator<Item = &'static Arg> {
+pub(super) fn flags() -> impl Iterator<Item = &'static Arg> {
     static ROLE_COMMANDS: LazyLock<[Command; 2]> = LazyLock::new(|| {
         [ServerArgs::augment_args(Command::new("server")), AgentArgs::augment_args(Command::new("agent"))]
     });
@@ -95,11 +95,7 @@ pub(super) fn read_values(path: &Path) -> Result<Map> {
 pub(super) fn parse(text: &str) -> Result<ConfigFile> {
     let text = without_empty_end(text);
     let describe = |error: YamlError| anyhow!(describe_error(&error, text));
-    let mut options = settings_file::options();
-    // A text setting such as a token may look like a number that is out of range.
-    options.non_finite_float_policy = serde_saphyr::NonFiniteFloatPolicy::AsString;
-    let untyped: Option<Map> = serde_saphyr::from_str_with_options(text, options).map_err(describe)?;
-    let untyped = untyped.unwrap_or_default();
+    let untyped = parse_untyped(text)?;
     let unknown_keys = untyped.keys().filter(|key| !file_keys().contains(&key.as_str()));
     if let Some((line, key)) = unknown_keys.map(|key| (line_of_key(text, key), key)).min() {
         bail!("{}{}", line_prefix(line), describe_unknown_key(key, file_keys()));
@@ -109,6 +105,16 @@ pub(super) fn parse(text: &str) -> Result<ConfigFile> {
         agent: parse_role(text, &untyped).map_err(describe)?,
         keys: untyped.iter().filter(|(_, value)| !value.is_null()).map(|(key, _)| key.clone()).collect(),
     })
+}
+
+/// Parses the text without checking its keys or the types of its values.
+pub(super) fn parse_untyped(text: &str) -> Result<Map> {
+    let mut options = settings_file::options();
+    // A text setting such as a token may look like a number that is out of range.
+    options.non_finite_float_policy = serde_saphyr::NonFiniteFloatPolicy::AsString;
+    let untyped: Option<Map> =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!(describe_error(&error, text)))?;
+    Ok(untyped.unwrap_or_default())
 }
 
 /// Returns the number of the line that begins with `key`.
@@ -128,7 +134,7 @@ fn parse_role<T: DeserializeOwned + Default>(text: &str, untyped: &Map) -> Resul
     })
 }
 
-fn read_text(path: &Path) -> Result<String> {
+pub(super) fn read_text(path: &Path) -> Result<String> {
     match settings_file::read_text(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("cannot read {}", path.display())),
@@ -136,7 +142,7 @@ fn read_text(path: &Path) -> Result<String> {
 }
 
 /// Describes a YAML error and how to fix it.
-fn describe_error(error: &YamlError, text: &str) -> String {
+pub(super) fn describe_error(error: &YamlError, text: &str) -> String {
     let line = error.location().and_then(|at| usize::try_from(at.line()).ok()).filter(|line| *line > 0);
     if let Some(line) = find_line(text, is_indented_with_tab) {
         return format!("line {line} is indented with a tab; use spaces");

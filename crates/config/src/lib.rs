@@ -13,6 +13,7 @@ mod election_timing;
 mod encryption;
 mod external;
 mod file;
+pub mod k3s;
 mod k3s_keys;
 mod list_values;
 pub mod lists;

@@ -24,7 +24,8 @@ impl TemporaryPath {
         Self::within(directory_of(path))
     }
 
-    fn within(dir: &Path) -> Self {
+    /// Returns an unused path in `dir`.
+    pub fn within(dir: &Path) -> Self {
         Self(dir.join(format!(".kybern-{}", SystemIdGenerator.uid())))
     }
 

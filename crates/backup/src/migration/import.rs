@@ -6,6 +6,7 @@
 use super::crd;
 use super::encryption::Decryptor;
 use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
+use super::k3s::storage::LocalStorage;
 use super::report::{Report, resource_name};
 use super::volumes::describe_if_endangered;
 use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_bump};
@@ -50,10 +51,12 @@ const SERVICE_IPS_KEY: &str = "/registry/ranges/serviceips";
 pub struct ImportOptions {
     /// Decrypts the values.
     pub decryptor: Decryptor,
-    /// The private key (PEM) that signed the old cluster's service account tokens.
+    /// The private keys (PEM) that signed the old cluster's service account tokens.
     pub service_account_key: Option<String>,
     /// The CAs (PEM) that signed the old cluster's client certificates.
     pub client_ca: Option<String>,
+    /// The new place of k3s' local volumes.
+    pub local_storage: Option<LocalStorage>,
 }
 
 /// The result of an import.
@@ -78,24 +81,33 @@ pub fn import<F: Read + Seek>(
     data_dir: Option<&Path>,
     now: Timestamp,
 ) -> Result<ImportOutcome> {
-    let mut importer = Importer::new(options, now)?;
-    for kv in snapshot.latest_keys()? {
-        importer.collect_context(&kv?)?;
+    if let Some(data_dir) = data_dir {
+        return create_server_data(data_dir, |dir| write_server_data(snapshot, options, dir, now));
     }
-    let Some(data_dir) = data_dir else {
-        importer.convert_all(snapshot, &mut |_| Ok(()))?;
-        return Ok(importer.finish());
-    };
-    create_server_data(data_dir, |dir| {
-        // Saving the keys also creates `dir`, with mode 700.
-        importer.keys.save(&dir.join("tls"), None)?;
-        let store = dir.join("store");
-        let mut builder = StoreBuilder::create(&store, revision_bump(now, now))?;
-        fs::set_permissions(&store, Permissions::from_mode(0o700))?;
-        importer.convert_all(snapshot, &mut |kv| Ok(builder.add(kv)?))?;
-        builder.finish(&new_cluster_id(), u64::try_from(snapshot.revision())?)?;
-        Ok(importer.finish())
-    })
+    let mut importer = Importer::new(snapshot, options, now)?;
+    importer.convert_all(snapshot, &mut |_| Ok(()))?;
+    Ok(importer.finish())
+}
+
+/// Writes the new cluster's keys and store to the temporary directory of [`create_server_data`].
+///
+/// # Errors
+/// Fails like [`import`].
+pub fn write_server_data<F: Read + Seek>(
+    snapshot: &mut Snapshot<F>,
+    options: &ImportOptions,
+    dir: &Path,
+    now: Timestamp,
+) -> Result<ImportOutcome> {
+    let mut importer = Importer::new(snapshot, options, now)?;
+    // Saving the keys also creates `dir`, with mode 700.
+    importer.keys.save(&dir.join("tls"), None)?;
+    let store = dir.join("store");
+    let mut builder = StoreBuilder::create(&store, revision_bump(now, now))?;
+    fs::set_permissions(&store, Permissions::from_mode(0o700))?;
+    importer.convert_all(snapshot, &mut |kv| Ok(builder.add(kv)?))?;
+    builder.finish(&new_cluster_id(), u64::try_from(snapshot.revision())?)?;
+    Ok(importer.finish())
 }
 
 /// Creates the new cluster's keys, and adds the old cluster's keys from `options` so that existing tokens and client
@@ -103,7 +115,11 @@ pub fn import<F: Read + Seek>(
 fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> {
     let mut keys = ClusterKeys::create(now)?;
     if let Some(key) = &options.service_account_key {
-        keys.service_account.0.push(key.clone());
+        // After a rotation, the file also has the earlier keys.
+        let blocks = key.split("-----BEGIN").skip(1).filter(|block| block.contains("PRIVATE KEY-----"));
+        let old_keys: Vec<String> = blocks.map(|block| format!("-----BEGIN{block}")).collect();
+        ensure!(!old_keys.is_empty(), "cannot use the service account key: no private key");
+        keys.service_account.0.extend(old_keys);
         // The issuer is only created to check that the key is valid.
         Issuer::new("", &[], &keys.service_account.0).context("cannot use the service account key")?;
     }
@@ -122,6 +138,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
 
 struct Importer<'a> {
     decryptor: &'a Decryptor,
+    local_storage: Option<&'a LocalStorage>,
     keys: ClusterKeys,
     filter: ObjectFilter,
     /// The storage formats of custom resources, keyed by resource name.
@@ -133,8 +150,9 @@ struct Importer<'a> {
 }
 
 impl<'a> Importer<'a> {
-    fn new(options: &'a ImportOptions, now: Timestamp) -> Result<Self> {
-        Ok(Self {
+    fn new<F: Read + Seek>(snapshot: &mut Snapshot<F>, options: &'a ImportOptions, now: Timestamp) -> Result<Self> {
+        let mut importer = Self {
+            local_storage: options.local_storage.as_ref(),
             decryptor: &options.decryptor,
             keys: cluster_keys(options, now)?,
             filter: ObjectFilter::new(Direction::Import, options.service_account_key.is_some()),
@@ -143,7 +161,11 @@ impl<'a> Importer<'a> {
             service_cidrs: Vec::new(),
             endangered_volumes: Vec::new(),
             now,
-        })
+        };
+        for kv in snapshot.latest_keys()? {
+            importer.collect_context(&kv?)?;
+        }
+        Ok(importer)
     }
 
     fn finish(self) -> ImportOutcome {
@@ -170,11 +192,13 @@ impl<'a> Importer<'a> {
             return Ok(());
         }
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
-        let Some(object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
+        let Some(mut object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
         if is_service {
             self.filter.add_service(&object);
         } else if is_volume {
-            self.endangered_volumes.extend(describe_if_endangered(&object));
+            self.relocate((group, plural), &mut object);
+            let k3s_dir = self.local_storage.map(|storage| storage.k3s_dir.as_path());
+            self.endangered_volumes.extend(describe_if_endangered(&object, k3s_dir));
         } else if is_default_service_cidr {
             let ranges = tree::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
             self.service_cidrs = ranges.map(str::to_owned).collect();
@@ -238,6 +262,7 @@ impl<'a> Importer<'a> {
         if let Err(reason) = self.filter.prepare_or_skip(group, plural, &mut object) {
             return Ok(Err(reason));
         }
+        self.relocate((group, plural), &mut object);
         let mut encoded = codec::encode(def, &object);
         if let Some(format) = custom_format
             && let Some(version) =
@@ -262,6 +287,12 @@ impl<'a> Importer<'a> {
             }
         }
         Ok(Ok(entries))
+    }
+
+    fn relocate(&self, kind: (&str, &str), object: &mut Value) {
+        if let Some(storage) = self.local_storage {
+            storage.relocate(kind, object);
+        }
     }
 
     /// Decodes an object of a built-in kind. Returns None if Kybern does not know the version in which it is stored.

@@ -1,7 +1,7 @@
 //! Migrates clusters from Kubernetes to Kybern and back, using etcd snapshots.
 //!
 //! [`source`] opens the snapshot to import, [`import`] creates the data of a new cluster from it, and [`export`] writes
-//! an etcd snapshot. `filter` decides which objects are migrated.
+//! an etcd snapshot. `filter` decides which objects are migrated, and [`k3s`] reads the files of a k3s server.
 
 mod crd;
 pub mod encryption;
@@ -9,6 +9,7 @@ pub mod export;
 pub mod files;
 mod filter;
 pub mod import;
+pub mod k3s;
 pub mod report;
 mod secretbox;
 pub mod source;

@@ -24,11 +24,7 @@ const SNAPSHOT_METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Magic bytes of files that are easily mistaken for a snapshot, each with a message that tells the user what to do.
 const NON_SNAPSHOT_FORMATS: [(&[u8], &str); 2] = [
-    (
-        b"SQLite format 3\0",
-        "it is the SQLite database of k3s: restart k3s once with \"k3s server --cluster-init\", which moves it to \
-         etcd, then import a snapshot from \"k3s etcd-snapshot save\"",
-    ),
+    (b"SQLite format 3\0", "it is the SQLite database of k3s: use --from-k3s instead"),
     (b"PK\x03\x04", "it is compressed: unpack it with unzip first"),
 ];
 
@@ -99,7 +95,7 @@ async fn request_snapshot(url: &str, credentials: &Credentials) -> Result<Stream
         client.server_streaming(Request::new(SnapshotRequest {}), PathAndQuery::from_static(SNAPSHOT_METHOD), codec);
     match response.await {
         Err(status) if status.code() == Code::Unimplemented => {
-            bail!("it is not etcd; for the SQLite database of k3s, see the page \"Migrate from k3s or kubeadm\"")
+            bail!("it is not etcd; for the SQLite database of k3s, use --from-k3s")
         }
         response => Ok(response?.into_inner()),
     }
@@ -143,7 +139,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let contents = [
-            (&b"SQLite format 3\0 and more"[..], "k3s server --cluster-init"),
+            (&b"SQLite format 3\0 and more"[..], "--from-k3s"),
             (b"PK\x03\x04 and more", "unzip"),
             (b"PK", "is not an etcd snapshot"),
             (b"", "is not an etcd snapshot"),

@@ -2,13 +2,16 @@
 
 use kybern_api::tree::text;
 use kybern_json::Value;
+use std::path::Path;
 
 /// The directories that `k3s-uninstall.sh`, `rke2-uninstall.sh` or `kubeadm reset` delete.
 const UNINSTALLED_DIRECTORIES: [&str; 3] = ["/var/lib/rancher/k3s/", "/var/lib/rancher/rke2/", "/var/lib/kubelet/"];
 
-/// Describes a PersistentVolume if its data is in such a directory.
-pub(super) fn describe_if_endangered(volume: &Value) -> Option<String> {
-    let is_uninstalled = |path: &&str| UNINSTALLED_DIRECTORIES.iter().any(|directory| path.starts_with(directory));
+/// Describes a PersistentVolume if its data is in such a directory, or in `k3s_dir`.
+pub(super) fn describe_if_endangered(volume: &Value, k3s_dir: Option<&Path>) -> Option<String> {
+    let is_uninstalled = |path: &&str| {
+        UNINSTALLED_DIRECTORIES.iter().map(Path::new).chain(k3s_dir).any(|dir| Path::new(path).starts_with(dir))
+    };
     let path =
         ["spec.local.path", "spec.hostPath.path"].map(|field| text(volume, field)).into_iter().find(is_uninstalled)?;
     Some(match (text(volume, "spec.claimRef.namespace"), text(volume, "spec.claimRef.name")) {

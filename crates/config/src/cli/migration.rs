@@ -8,10 +8,29 @@ use std::path::PathBuf;
 
 /// Flags of `kybern import`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("source").required(true).args(["from_k3s", "from_etcd"]))]
 pub struct ImportArgs {
+    /// Import the stopped k3s server on this machine: its objects, keys, settings and local volumes
+    #[arg(long, conflicts_with_all = ["cert", "key", "cacert", "service_account_key", "certificate_authority"])]
+    pub from_k3s: bool,
+    /// Data directory of k3s, if it is not the one in k3s' settings
+    #[arg(long, value_name = "DIR", conflicts_with = "from_etcd")]
+    pub k3s_data_dir: Option<PathBuf>,
+    /// Configuration file of k3s, instead of /etc/rancher/k3s/config.yaml
+    #[arg(long, value_name = "FILE", conflicts_with = "from_etcd")]
+    pub k3s_config: Option<PathBuf>,
+    /// Unit file with the flags of k3s, instead of /etc/systemd/system/k3s.service
+    #[arg(long, value_name = "FILE", conflicts_with = "from_etcd")]
+    pub k3s_unit: Option<PathBuf>,
+    /// Use k3s' local volumes in place instead of copying them. The uninstaller of k3s then deletes them
+    #[arg(long, conflicts_with = "from_etcd")]
+    pub leave_volumes: bool,
+    /// Configuration file of this server, to which the settings of k3s are added
+    #[arg(long, value_name = "FILE", default_value = defaults::CONFIG_FILE, conflicts_with = "from_etcd")]
+    pub config: PathBuf,
     /// Snapshot file of the old cluster's etcd, or the URL of that etcd, such as https://HOST:2379
     #[arg(long, value_name = "URL|SNAPSHOT")]
-    pub from_etcd: String,
+    pub from_etcd: Option<String>,
     /// Client certificate for etcd
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,

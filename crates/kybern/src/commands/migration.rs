@@ -27,17 +27,19 @@ use std::path::Path;
 /// # Errors
 /// Fails if the old cluster's data cannot be read or imported.
 pub fn run_import(args: ImportArgs) -> Result<()> {
+    let Some(etcd) = &args.from_etcd else { return super::import_k3s::run(&args).context("cannot import k3s") };
     let decryptor = args.encryption_provider_config.as_deref().map(Decryptor::read).transpose()?;
     let options = ImportOptions {
         decryptor: decryptor.unwrap_or_default(),
         service_account_key: args.service_account_key.as_deref().map(read_text).transpose()?,
         client_ca: args.certificate_authority.as_deref().map(read_text).transpose()?,
+        local_storage: None,
     };
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
     // Put temporary files on the data directory's file system, which should have enough space. The data directory
     // itself may not exist yet.
     let scratch_dir = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let mut snapshot = source::open(&args.from_etcd, &credentials, scratch_dir)?;
+    let mut snapshot = source::open(etcd, &credentials, scratch_dir)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
     let outcome = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
     print!("{}", outcome.report);

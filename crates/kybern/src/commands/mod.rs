@@ -9,6 +9,7 @@ mod hardening;
 mod history;
 mod identity;
 mod image;
+mod import_k3s;
 mod kubectl;
 mod migration;
 mod net;

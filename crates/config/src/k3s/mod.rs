@@ -1,0 +1,19 @@
+//! Reads the settings of a k3s server, and translates them to Kybern's configuration file.
+
+mod read;
+mod translate;
+
+pub use read::K3sSettings;
+pub use translate::Translation;
+
+/// Settings by key. A setting that is not a list takes its last value.
+type Values = std::collections::BTreeMap<String, Vec<String>>;
+
+/// Parses the forms of a Boolean that YAML 1.1 or Go's flags accept.
+fn parse_bool(value: &str) -> Option<bool> {
+    match value.to_lowercase().as_str() {
+        "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
+        "false" | "f" | "no" | "n" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}

@@ -1,0 +1,143 @@
+//! Translates k3s' settings to Kybern's. Each one is either carried over or reported. Reports name only keys, because
+//! values may be secrets.
+
+use super::read::merge_file;
+use super::{K3sSettings, Values, parse_bool};
+use crate::file::{self, file_keys};
+use crate::k3s_keys::advice;
+use crate::lists::split_at_commas;
+use anyhow::{Result, ensure};
+use clap::ArgAction;
+use kybern_json::Value;
+use kybern_node_support::settings_file::without_empty_end;
+use std::path::Path;
+
+/// Keys that have another name in Kybern, but the same values.
+const RENAMED_KEYS: [(&str, &str); 3] = [
+    ("container-runtime-endpoint", "runtime-endpoint"),
+    ("etcd-snapshot-retention", "snapshot-retention"),
+    ("etcd-snapshot-schedule-cron", "snapshot-schedule"),
+];
+
+/// Keys that are left out on purpose, with the reason.
+const SKIPPED_KEYS: [(&[&str], &str); 6] = [
+    (&["token", "token-file", "agent-token", "agent-token-file"], "create new tokens with `kybern token create`"),
+    (&["server", "cluster-init"], "this server creates the new cluster"),
+    (&["data-dir", "write-kubeconfig", "audit-log-path", "etcd-snapshot-dir"], "Kybern does not write to k3s' files"),
+    (&["secrets-encryption", "encryption-provider-config"], "Kybern encrypts Secrets with its own key"),
+    (&["default-local-storage-path"], "it stays in the ConfigMap kube-system/local-path-config"),
+    (&["cgroup-root"], "Kybern's pods have their own cgroup"),
+];
+
+/// The keys that pass flags to a component whose flags Kybern has as keys.
+const ARGUMENT_KEYS: [&str; 2] = ["kube-apiserver-arg", "kubelet-arg"];
+/// The components that stay disabled. DNS and metrics do not, because an import skips their usual replacements.
+const COMPONENTS: [&str; 3] = ["traefik", "servicelb", "local-storage"];
+/// The imported objects depend on these keys, so Kybern's file must not have other values for them.
+const FIXED_KEYS: [&str; 4] = ["data-dir", "node-name", "server", "service-cidr"];
+
+/// Kybern's settings for a server that replaces a k3s server.
+#[derive(Default)]
+pub struct Translation {
+    values: Values,
+    /// One line for each setting that is left out or needs attention.
+    pub notes: Vec<String>,
+}
+
+impl Translation {
+    /// Translates the settings of the k3s server whose data directory is `k3s_dir`.
+    pub fn new(k3s: &K3sSettings, k3s_dir: &Path) -> Self {
+        let mut this = Self::default();
+        this.set("with-agent", &k3s.has_agent().to_string());
+        let registries = k3s.config_file.with_file_name("registries.yaml");
+        if registries.exists() && k3s.get("private-registry").is_none() {
+            this.set("private-registry", &registries.to_string_lossy());
+        }
+        for (key, values) in k3s.values.iter().filter(|(key, _)| *key != "disable-agent") {
+            let values = if key == "disable" { split_at_commas(values) } else { values.clone() };
+            for value in values.iter().filter(|value| !value.is_empty()) {
+                let (label, result) = if ARGUMENT_KEYS.contains(&key.as_str()) {
+                    let (flag, value) = value.split_once(['=', ' ']).unwrap_or((value, "true"));
+                    (format!("{key} {flag}"), this.translate(flag.trim_start_matches('-'), value))
+                } else {
+                    (key.clone(), this.translate(key, value))
+                };
+                this.notes.extend(result.err().map(|reason| format!("{label} is left out: {reason}")));
+            }
+        }
+        this.notes.dedup();
+        let is_uninstalled = |path: &Path| path.starts_with(k3s_dir) || path.starts_with("/etc/rancher/k3s");
+        for (key, _) in this.values.iter().filter(|(_, values)| values.iter().map(Path::new).any(is_uninstalled)) {
+            this.notes.push(format!("{key} names a file that k3s' uninstaller deletes: change it to a copy"));
+        }
+        this
+    }
+
+    /// Adds one value, or returns the reason why it is left out.
+    fn translate(&mut self, key: &str, value: &str) -> Result<(), String> {
+        if let Some((_, reason)) = SKIPPED_KEYS.iter().find(|(keys, _)| keys.contains(&key)) {
+            return Err((*reason).into());
+        }
+        match RENAMED_KEYS.iter().find(|(old, _)| *old == key).map_or(key, |(_, new)| new) {
+            "disable" if !COMPONENTS.contains(&value) => {
+                return Err(format!("only {} are carried over, not {value}", COMPONENTS.join(", ")));
+            }
+            "flannel-backend" if !matches!(value, "vxlan" | "none") => {
+                return Err("Kybern's pod network uses VXLAN, which is NOT encrypted".into());
+            }
+            "runtime-endpoint" => self.set("runtime-endpoint", value.trim_start_matches("unix://")),
+            key if file_keys().contains(&key) => self.add(key, value),
+            key if key.starts_with('$') => return Err("set it in the environment of Kybern's services".into()),
+            key => return Err(advice(key).unwrap_or_else(|| "Kybern has no such setting".into())),
+        }
+        Ok(())
+    }
+
+    /// Replaces a setting.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.values.insert(key.into(), vec![value.into()]);
+    }
+
+    /// Adds a value to a setting.
+    pub fn add(&mut self, key: &str, value: &str) {
+        self.values.entry(key.into()).or_default().push(value.into());
+    }
+
+    /// Returns the new text of Kybern's configuration file, and the lines that were appended to it. The keys that the
+    /// file already has keep their values.
+    ///
+    /// # Errors
+    /// Fails if the file is invalid, or if one of its values does not suit the imported cluster.
+    pub fn merge_with(&mut self, path: &Path) -> Result<(String, String)> {
+        file::read(path)?;
+        let (text, mut existing) = (file::read_text(path)?, Values::new());
+        merge_file(&text, &mut existing)?;
+        for (key, values) in &existing {
+            let translated = self.values.remove(key).map(|values| format_line(key, &values));
+            if translated != Some(format_line(key, values)) && (translated.is_some() || key == "server") {
+                let path = path.display();
+                ensure!(!FIXED_KEYS.contains(&key.as_str()), "`{key}` in {path} conflicts with the import; remove it");
+                let line = translated.unwrap_or_default();
+                self.notes.push(format!("`{}` is left out: {path} has another value", line.trim_end()));
+            }
+        }
+        let added: String = self.values.iter().map(|(key, values)| format_line(key, values)).collect();
+        let text = without_empty_end(&text);
+        let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        Ok((format!("{text}{separator}{added}"), added))
+    }
+}
+
+fn format_line(key: &str, values: &[String]) -> String {
+    let quote = |value: &str| Value::from(value).to_string();
+    let last = values.last().map_or("", String::as_str);
+    let value = match file::flags().find(|flag| flag.get_long() == Some(key)).map(|flag| flag.get_action()) {
+        Some(ArgAction::Append) => format!("[{}]", values.iter().map(|v| quote(v)).collect::<Vec<_>>().join(", ")),
+        Some(ArgAction::SetTrue) => parse_bool(last).map_or_else(|| quote(last), |value| value.to_string()),
+        // In k3s, these are lists with one item per IP family.
+        _ if matches!(key, "cluster-cidr" | "service-cidr" | "node-ip") => quote(&values.join(",")),
+        _ if last.parse::<u32>().is_ok_and(|number| number.to_string() == last) => last.to_owned(),
+        _ => quote(last),
+    };
+    format!("{key}: {value}\n")
+}

@@ -1,0 +1,190 @@
+//! `kybern import --from-k3s`: creates a cluster from the k3s server on this machine.
+//!
+//! The command checks everything and prints its plan before it writes. The store and the volumes are prepared in
+//! temporary directories. The store is renamed last, so a server never finds objects whose volumes are missing.
+
+use super::config::{check_agent_settings, check_server_settings};
+use super::service::{RoleArgs, parse_role_args};
+use anyhow::{Context, Result, anyhow, ensure};
+use kybern_api::environment::{Clock, SystemClock};
+use kybern_authn::pki::write_private;
+use kybern_backup::migration::files::{TemporaryPath, create_private};
+use kybern_backup::migration::import::{ImportOutcome, import, write_server_data};
+use kybern_backup::migration::k3s::storage::{LocalStorage, UnfinishedCopy};
+use kybern_backup::migration::k3s::{ClusterSummary, K3sServer};
+use kybern_backup::migration::volumes::uninstall_warning;
+use kybern_backup::snapshot::directory;
+use kybern_backup::snapshot::restore::create_server_data;
+use kybern_config::cli::ImportArgs;
+use kybern_config::k3s::{K3sSettings, Translation};
+use std::io::Write;
+use std::path::{Path, PathBuf, absolute};
+
+/// The temporary directory of a dry run. Unlike /tmp, it is on a disk.
+const DRY_RUN_SCRATCH_DIR: &str = "/var/tmp";
+
+struct K3sImport<'a> {
+    args: &'a ImportArgs,
+    settings: K3sSettings,
+    server: K3sServer,
+    k3s_dir: PathBuf,
+    data_dir: PathBuf,
+}
+
+/// Runs the command.
+pub(super) fn run(args: &ImportArgs) -> Result<()> {
+    let settings = K3sSettings::read(args.k3s_config.as_deref(), args.k3s_unit.as_deref())?;
+    ensure!(
+        settings.get("datastore-endpoint").is_none(),
+        "`datastore-endpoint` is set, but only the embedded SQLite and etcd are supported; for an external etcd, use \
+         --from-etcd"
+    );
+    let k3s_dir = absolute(args.k3s_data_dir.as_deref().unwrap_or(settings.data_dir()))?;
+    let server = K3sServer::find(&k3s_dir)?;
+    for (flag, path) in [("--data-dir", &args.data_dir), ("--config", &args.config)] {
+        for k3s_path in [&k3s_dir, &k3s_dir.join("storage")].into_iter().chain(&settings.files) {
+            let is_inside = real_path(path)?.starts_with(real_path(k3s_path)?);
+            ensure!(!is_inside, "{flag} {} belongs to k3s; choose another path", path.display());
+        }
+    }
+    let command = K3sImport { args, settings, server, k3s_dir, data_dir: absolute(&args.data_dir)? };
+    if args.dry_run {
+        if let Err(error) = command.server.check_stopped() {
+            eprintln!("warning: {error:#}");
+        }
+        let object_count = command.run_in(Path::new(DRY_RUN_SCRATCH_DIR))?;
+        println!("\n{object_count} objects would be imported; nothing was changed");
+        return Ok(());
+    }
+    command.server.check_stopped()?;
+    let object_count = create_server_data(&command.data_dir, |dir| {
+        directory::create(dir)?;
+        command.run_in(dir)
+    })?;
+    println!("\nimported {object_count} objects into {}; k3s' files are unchanged", command.data_dir.display());
+    println!("start the server with `systemctl enable --now kybern-server`");
+    Ok(())
+}
+
+impl K3sImport<'_> {
+    /// Prints the plan and, unless this is a dry run, writes the server's data to `dir`. Returns the number of objects.
+    fn run_in(&self, dir: &Path) -> Result<usize> {
+        let now = SystemClock::default().now();
+        let mut snapshot = self.server.open(dir)?;
+        let cluster = ClusterSummary::read(&mut snapshot)?;
+        let node = self.node_name(&cluster)?;
+        let mut storage = LocalStorage::new(&self.k3s_dir, &self.data_dir);
+        storage.is_copied &= !self.args.leave_volumes;
+        storage.only_node = cluster.nodes.iter().any(|name| *name != node).then(|| node.clone());
+        let mut options = self.server.read_keys(self.args.encryption_provider_config.as_deref())?;
+        options.local_storage = Some(storage);
+        let outcome = import(&mut snapshot, &options, None, now)?;
+        let object_count = outcome.report.migrated_count();
+        ensure!(object_count > 0, "{} has no objects; check --k3s-data-dir", self.server.database().display());
+
+        let mut translation = self.translate(&cluster, &node, &outcome);
+        let (config, added_lines) = translation.merge_with(&self.args.config)?;
+        self.validate(&config, dir)?;
+        let storage = options.local_storage.as_ref().filter(|storage| storage.is_copied);
+        self.print_plan(&outcome, &added_lines, &translation.notes, storage)?;
+        if self.args.dry_run {
+            return Ok(object_count);
+        }
+
+        write_server_data(&mut snapshot, &options, dir, now)?;
+        let volumes = storage.map(LocalStorage::copy).transpose()?;
+        // The copy can take long enough for someone to start k3s.
+        self.server.check_stopped()?;
+        // The administrator's kubeconfig is in the same directory, and may be meant for other users too.
+        let config_dir = self.args.config.parent().unwrap_or(Path::new(""));
+        std::fs::create_dir_all(config_dir).with_context(|| format!("cannot create {}", config_dir.display()))?;
+        let restrict_dir = false;
+        write_private(&real_path(&self.args.config)?, config.as_bytes(), restrict_dir)?;
+        volumes.map(UnfinishedCopy::finish).transpose()?;
+        Ok(object_count)
+    }
+
+    /// Returns the name of this machine's node, to which its volumes are bound.
+    fn node_name(&self, cluster: &ClusterSummary) -> Result<String> {
+        Ok(match (cluster.nodes.as_slice(), self.settings.get("node-name")) {
+            ([only_node], _) if self.settings.has_agent() => only_node.clone(),
+            (_, Some(name)) => name.to_lowercase(),
+            (_, None) => nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
+        })
+    }
+
+    fn translate(&self, cluster: &ClusterSummary, node: &str, outcome: &ImportOutcome) -> Translation {
+        let mut translation = Translation::new(&self.settings, &self.k3s_dir);
+        translation.set("data-dir", &self.data_dir.to_string_lossy());
+        translation.set("node-name", node);
+        if !outcome.service_cidrs.is_empty() {
+            translation.set("service-cidr", &outcome.service_cidrs.join(","));
+        }
+        if cluster.has_traefik {
+            translation.add("disable", "ingress");
+            translation.notes.push("Traefik is imported, so Kybern's own Ingress proxy is not needed".into());
+        }
+        if self.settings.has_agent() && !cluster.nodes.iter().any(|name| name == node) {
+            translation.notes.push(format!("k3s has no node {node}: set node-name to this machine's old name"));
+        }
+        for dir in ["server/manifests", "agent/pod-manifests", "agent/images"].map(|dir| self.k3s_dir.join(dir)) {
+            if dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+                translation.notes.push(format!("the files in {} are not copied", dir.display()));
+            }
+        }
+        translation
+    }
+
+    /// Checks that a server and its agent accept the new configuration file.
+    fn validate(&self, config: &str, scratch_dir: &Path) -> Result<()> {
+        let file = TemporaryPath::within(scratch_dir);
+        create_private(file.path())?.write_all(config.as_bytes()).context("cannot write a temporary file")?;
+        let path = file.path().to_string_lossy();
+        for role in ["server", "agent"] {
+            let result = match parse_role_args([role, "--config", &path])? {
+                RoleArgs::Server(args) => check_server_settings(*args).map(drop),
+                RoleArgs::Agent(args) if self.settings.has_agent() => check_agent_settings(*args).map(drop),
+                RoleArgs::Agent(_) => Ok(()),
+            };
+            result.map_err(|error| {
+                let cause = format!("{error:#}").replace(&*path, "the translated settings");
+                anyhow!("{cause}; to override a setting of k3s, set its key in {}", self.args.config.display())
+            })?;
+        }
+        Ok(())
+    }
+
+    fn print_plan(
+        &self,
+        outcome: &ImportOutcome,
+        added_lines: &str,
+        notes: &[String],
+        storage: Option<&LocalStorage>,
+    ) -> Result<()> {
+        println!("Read from k3s:\n  {}", self.server.database().display());
+        self.settings.files.iter().for_each(|file| println!("  {}", file.display()));
+        println!("\n{}\nSettings to add to {}:", outcome.report, self.args.config.display());
+        added_lines.lines().for_each(|line| println!("  {line}"));
+        if !notes.is_empty() {
+            println!("\nCheck before you start the server:\n  {}", notes.join("\n  "));
+        }
+        if let Some(storage) = storage {
+            let (source, target) = (storage.source.display(), storage.target.display());
+            println!("\nLocal volumes to copy: {} MiB from {source} to {target}", storage.size_mib()?);
+        }
+        if !outcome.endangered_volumes.is_empty() {
+            println!("\n{}", uninstall_warning(&outcome.endangered_volumes));
+        }
+        Ok(())
+    }
+}
+
+/// Resolves the symbolic links in the part of a path that exists.
+fn real_path(path: &Path) -> Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in absolute(path)?.components() {
+        resolved.push(component);
+        resolved = resolved.canonicalize().unwrap_or(resolved);
+    }
+    Ok(resolved)
+}

@@ -1,0 +1,278 @@
+//! Runs `kybern import --from-k3s` on directories in the format of a k3s server.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kybern_api::environment::{Clock, SystemClock};
+use kybern_authn::pki::ClusterKeys;
+use kybern_client::http::HttpTransport;
+use kybern_etcd_snapshot::{KeyValue, SnapshotWriter};
+use kybern_json::{Value, json};
+use kybern_node_support::testing::write_program;
+use kybern_support::kubeconfig::KubeconfigPaths;
+use rusqlite::{Connection, config::DbConfig};
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+const SCHEMA: &str = "PRAGMA journal_mode = WAL; CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name INTEGER,
+    created INTEGER, deleted INTEGER, create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB,
+    old_value BLOB); INSERT INTO kine VALUES (1, 'compact_rev_key', 1, 0, 0, 0, 0, NULL, NULL)";
+/// A Secret with the password `xyzzy`, encrypted with AES-256-CBC. The key and the IV consist of zeros.
+const ENCRYPTED_SECRET: &str = "PS4ck8QuiMbl+ALqXE/fxFRDlrjx1j3Zjql+BiGb69vpMww2abMRBw4ZXZ2CJ2q3tyjNp6/Htg70QQ/C\
+    MYUDYmWUXRkJZ5DlWnWjZB76iVsI/CLubvHdWpVRuf9TBYcMenJJKNt9DpUT0OCx2LZ5km2X/wVuxX1jDg/Lngkf5qY=";
+const DATABASE: &str = "k3s/server/db/state.db";
+const COPIED_FILE: &str = "data/storage/from_k3s/db/table";
+
+struct Machine(tempfile::TempDir);
+
+impl Machine {
+    /// Creates a k3s server whose latest writes are only in the WAL, as after a kill.
+    fn new() -> Self {
+        let machine = Self(tempfile::tempdir().unwrap());
+        let [keys, older] = [(); 2].map(|()| ClusterKeys::create(SystemClock::default().now()).unwrap());
+        machine.write("k3s/server/tls/service.key", keys.service_account.0.concat() + &older.service_account.0[0]);
+        machine.write("k3s/server/tls/client-ca.crt", keys.client_ca.trusted_pem());
+        let aescbc = json!({"keys": [{"name": "aescbckey", "secret": STANDARD.encode([0; 32])}]});
+        let encryption = json!({
+            "kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
+            "resources": [{"resources": ["secrets"], "providers": [{"aescbc": aescbc}, {"identity": {}}]}],
+        });
+        machine.write("k3s/server/cred/encryption-config.json", encryption.to_string());
+        machine.write("k3s/storage/db/table", "rows");
+        fs::set_permissions(machine.path("k3s/storage/db/table"), fs::Permissions::from_mode(0o460)).unwrap();
+        machine.write("k3s/config.yaml", "node-name: pi\nnode-ip: 127.0.0.1\ntoken: hunter2\ntls-san: a.example\n");
+        machine.write("k3s/k3s.service", "ExecStart=/usr/local/bin/k3s \\\n    server \\\n\t'-d' \\\n\t'k3s' \\\n\n");
+        machine.write(DATABASE, "");
+        let database = Connection::open(machine.path(DATABASE)).unwrap();
+        database.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
+        database.execute_batch(SCHEMA).unwrap();
+        let insert = |(key, value): (String, Vec<u8>), created: bool, deleted: bool| {
+            let sql = "INSERT INTO kine VALUES (NULL, ?, ?, ?, ?, 0, 0, ?, NULL)";
+            database.execute(sql, (key, created, deleted, if created { 0 } else { 2 }, value)).unwrap();
+        };
+        insert(config_map("settings", "old"), true, false);
+        insert(config_map("deleted", ""), true, false);
+        database.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+        insert(config_map("settings", "new"), false, false);
+        insert(config_map("deleted", ""), false, true);
+        let secret = [&b"k8s:enc:aescbc:v1:aescbckey:"[..], &[0; 16], &STANDARD.decode(ENCRYPTED_SECRET).unwrap()];
+        insert(("/registry/secrets/default/a".into(), secret.concat()), true, false);
+        insert(config_map("local-path-config", &json!([machine.path("k3s/storage")]).to_string()), true, false);
+        for node in ["pi", "other"] {
+            insert(entry("minions", "Node", json!({"metadata": {"name": node}})), true, false);
+            let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+            let volume = json!({"metadata": {"name": node, "uid": node}, "spec": {
+                "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+                "local": {"path": machine.path("k3s/storage/db")},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
+            }});
+            insert(entry("persistentvolumes", "PersistentVolume", volume), true, false);
+        }
+        machine
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().canonicalize().unwrap().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::create_dir_all(Path::new(&self.path(name)).parent().unwrap()).unwrap();
+        fs::write(self.path(name), content).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn kybern(&self, arguments: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_kybern"));
+        command.args(arguments.split_whitespace()).args(["--config", "kybern.yaml"]).current_dir(self.0.path());
+        command.env("PATH", self.path("bin") + ":/usr/bin:/bin");
+        command
+    }
+
+    /// Returns the import's standard output, or its standard error if it fails.
+    fn import(&self, flags: &str) -> Result<String, String> {
+        let arguments = "import --from-k3s --k3s-config k3s/config.yaml --k3s-unit k3s/k3s.service -d data";
+        let output = self.kybern(&format!("{arguments} {flags}")).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    fn assert_refused(&self, expected: &str) {
+        let written = || (files(self.path("data")), fs::read(self.path("kybern.yaml")).ok());
+        let before = written();
+        let error = self.import("").unwrap_err();
+        assert!(error.contains(expected) && error.lines().count() == 1, "{expected}: {error}");
+        assert!(written() == before, "{expected}");
+    }
+}
+
+fn entry(prefix: &str, kind: &str, object: Value) -> (String, Vec<u8>) {
+    let value = kybern_api::codec::etcd_value("v1", kind, object.to_string().as_bytes()).unwrap();
+    (format!("/registry/{prefix}/{}", object["metadata"]["name"].as_str().unwrap()), value)
+}
+
+fn config_map(name: &str, content: &str) -> (String, Vec<u8>) {
+    let object = json!({"metadata": {"name": name, "namespace": "kube-system"}, "data": {"config.json": content}});
+    entry("configmaps/kube-system", "ConfigMap", object)
+}
+
+/// Returns the contents of all files below a path.
+fn files(path: impl AsRef<Path>) -> BTreeMap<PathBuf, Vec<u8>> {
+    match fs::read_dir(&path) {
+        Ok(entries) => entries.flat_map(|entry| files(entry.unwrap().path())).collect(),
+        Err(_) => fs::read(&path).map(|content| (path.as_ref().to_owned(), content)).into_iter().collect(),
+    }
+}
+
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+#[tokio::test]
+async fn objects_and_volumes_survive_the_import_and_the_removal_of_k3s() {
+    let machine = Machine::new();
+    machine.write("kybern.yaml", "with-agent: false\n");
+    let (all_files, k3s_files) = (files(&machine.0), files(machine.path("k3s")));
+    assert!(machine.import("--dry-run").unwrap().contains("5 objects would be imported"));
+    assert!(files(&machine.0) == all_files);
+    let output = machine.import("").unwrap();
+    assert_eq!(output.matches("k3s/storage/db").count(), 1, "only the other node's volume is endangered: {output}");
+    assert!(files(machine.path("k3s")) == k3s_files);
+    assert_eq!(kybern_keys::load(Path::new(&machine.path("data"))).unwrap().unwrap().service_account.0.len(), 3);
+    machine.assert_refused("holds the data of a cluster");
+    fs::remove_dir_all(machine.path("k3s")).unwrap();
+
+    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [api, peer] = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let mut server = machine.kybern(&format!("server --https-listen-port {api} --peer-port {peer}"));
+    server.args(["--write-kubeconfig", &machine.path("kubeconfig")]).env("KYBERN_READY_FILE", machine.path("ready"));
+    let _server = KillOnDrop(server.stderr(fs::File::create(machine.path("log")).unwrap()).spawn().unwrap());
+    let is_up = (0..1_200).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        fs::exists(machine.path("ready")).unwrap()
+    });
+    assert!(is_up, "{}", machine.read("log"));
+    let kubeconfig: KubeconfigPaths = machine.path("kubeconfig").parse().unwrap();
+    let api = HttpTransport::new(kubeconfig.connection().unwrap()).unwrap();
+    let get = async |path: &str| -> Value {
+        kybern_json::from_slice(&api.get_raw(&format!("/api/v1/{path}")).await.unwrap()).unwrap()
+    };
+    assert_eq!(get("namespaces/kube-system/configmaps/settings").await["data"]["config.json"], "new");
+    assert_eq!(get("configmaps?fieldSelector=metadata.name%3Ddeleted").await["items"], json!([]));
+    assert_eq!(get("namespaces/default/secrets/a").await["data"]["password"], "eHl6enk=");
+    let provisioner = get("namespaces/kube-system/configmaps/local-path-config").await;
+    assert!(provisioner.to_string().contains(&machine.path("data/storage/from_k3s")));
+    assert_eq!(get("persistentvolumes/other").await["spec"]["local"]["path"], json!(machine.path("k3s/storage/db")));
+    let file = Path::new(get("persistentvolumes/pi").await["spec"]["local"]["path"].as_str().unwrap()).join("table");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "rows");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o460);
+}
+
+#[test]
+fn each_setting_is_translated_or_reported() {
+    let machine = Machine::new();
+    machine.write("k3s/config.yaml.d/a.yaml", "tls-san+: [b.example]\nnode-label: a=1\nwrite-kubeconfig-mode: 0644\n");
+    machine.write("k3s/config.yaml.d/b.YML", "node-label: b=2\nkubelet-arg: [pod-max-pids=99, v=2]\ndebug: yes\n");
+    machine.write("k3s/config.yaml.d/c.bak", "[");
+    machine.write("k3s/k3s.service.d/a.conf", "ExecStart=\nExecStart=k3s server -d k3s --docker --disable=traefik,x");
+    machine.write("k3s/k3s.service.env", "K3S_NODE_NAME='overridden'\nHTTP_PROXY='hunter2'\n");
+    machine.write("kybern.yaml", "# mine\ndebug: false");
+    let output = machine.import("--leave-volumes").unwrap();
+    let expected = r#"# mine
+debug: false
+data-dir: "data"
+disable: ["traefik"]
+node-ip: "127.0.0.1"
+node-label: ["b=2"]
+node-name: "pi"
+pod-max-pids: 99
+tls-san: ["a.example", "b.example"]
+with-agent: true
+write-kubeconfig-mode: "0644"
+"#;
+    assert_eq!(machine.read("kybern.yaml").replace(&machine.path("data"), "data"), expected);
+    for setting in ["token", "kubelet-arg v", "docker", "disable", "$HTTP_PROXY", "`debug: true`"] {
+        assert!(output.contains(&format!("{setting} is left out")), "{setting}: {output}");
+    }
+    assert!(!output.contains("hunter2") && output.matches("k3s/storage/db").count() == 2, "{output}");
+    assert!(files(machine.path("data/storage")).is_empty());
+}
+
+#[test]
+fn bad_input_changes_nothing() {
+    for (file, content, expected) in [
+        ("k3s/config.yaml", "a: 1\n\tb: 2", "config.yaml: line 2"),
+        ("k3s/config.yaml", "datastore-endpoint: postgres://a", "--from-etcd"),
+        ("k3s/config.yaml", "node-ip: nonsense", "set its key in kybern.yaml"),
+        ("k3s/k3s.service", "ExecStart=k3s server -d missing", "--k3s-data-dir"),
+        ("k3s/k3s.service", "ExecStart=k3s server $FLAGS", "--k3s-unit"),
+        ("k3s/server/tls/service.key", "", "service account key"),
+        (DATABASE, "not a database", "restore it from a backup"),
+        ("kybern.yaml", "node-name: another", "`node-name` in kybern.yaml conflicts"),
+        (COPIED_FILE, "newer rows", "move it away"),
+    ] {
+        let machine = Machine::new();
+        machine.write(file, content);
+        machine.assert_refused(expected);
+    }
+    let machine = Machine::new();
+    std::os::unix::fs::symlink("k3s/storage", machine.path("data")).unwrap();
+    machine.assert_refused("belongs to k3s");
+}
+
+#[test]
+fn a_running_k3s_or_pod_is_refused() {
+    let machine = Machine::new();
+    let database = Connection::open(machine.path(DATABASE)).unwrap();
+    database.execute("DELETE FROM kine WHERE id = 1", []).unwrap();
+    machine.assert_refused("k3s-killall.sh");
+    machine.import("--dry-run").unwrap();
+    drop(database);
+    let shim = machine.path("k3s/data/0123/bin/sleep");
+    assert!(Command::new("install").args(["-D", "/bin/sleep", &shim]).status().unwrap().success());
+    let _shim = KillOnDrop(Command::new(shim).arg("600").spawn().unwrap());
+    machine.assert_refused("k3s-killall.sh");
+}
+
+#[test]
+fn an_interrupted_import_can_be_repeated() {
+    let machine = Machine::new();
+    let cp = PathBuf::from(machine.path("bin/cp"));
+    fs::create_dir(machine.path("bin")).unwrap();
+    write_program(&cp, "#!/bin/sh\n/bin/cp \"$@\"\necho No space left >&2\nexit 1\n").unwrap();
+    machine.assert_refused("No space left");
+    write_program(&cp, "#!/bin/sh\nexec </dev/null\n/bin/cp \"$@\"\nkill -9 $PPID\n").unwrap();
+    assert_eq!(machine.import(""), Err(String::new()));
+    for name in ["kybern.yaml", "data/server/store", COPIED_FILE] {
+        assert!(!fs::exists(machine.path(name)).unwrap(), "{name}");
+    }
+    fs::remove_file(cp).unwrap();
+    machine.import("").unwrap();
+    assert_eq!(files(machine.path("data/storage")), [(machine.path(COPIED_FILE).into(), b"rows".to_vec())].into());
+}
+
+#[test]
+fn embedded_etcd_takes_precedence() {
+    let machine = Machine::new();
+    let mut snapshot = SnapshotWriter::new(std::io::Cursor::new(Vec::new())).unwrap();
+    let traefik = br#"{"metadata":{"name":"traefik","namespace":"kube-system"}}"#;
+    let value = kybern_api::codec::etcd_value("apps/v1", "Deployment", traefik).unwrap().into();
+    let key = "/registry/deployments/kube-system/traefik".into();
+    snapshot.put(&KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 }).unwrap();
+    let name = "k3s/server/db/etcd/member/snap/db";
+    machine.write(name, snapshot.finish(2).unwrap().into_inner());
+    let file = fs::File::open(machine.path(name)).unwrap();
+    file.lock().unwrap();
+    machine.assert_refused("still running");
+    file.unlock().unwrap();
+    assert!(machine.import("").unwrap().contains("imported 1 objects"));
+    assert!(machine.read("kybern.yaml").contains("disable: [\"ingress\"]"));
+}
