@@ -200,6 +200,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         autoscaler,
         config.custom_kinds,
         config.aggregated_resources,
+        config.disabled,
         cancel.clone(),
     );
     tasks.spawn(async move {
@@ -237,6 +238,7 @@ async fn run_kind_dependent_controllers(
     autoscaler: Autoscaler,
     mut custom_kinds_watch: watch::Receiver<Arc<[Arc<KindDef>]>>,
     mut aggregated_resources_watch: watch::Receiver<Arc<AggregatedResources>>,
+    disabled: Vec<&'static str>,
     cancel: CancellationToken,
 ) {
     while !cancel.is_cancelled() {
@@ -247,7 +249,9 @@ async fn run_kind_dependent_controllers(
         let aggregated_resources = aggregated_resources_watch.borrow_and_update().clone();
         let (kinds, stop) = (ServedKinds::new(custom_kinds, aggregated_resources), cancel.child_token());
         let mut tasks = JoinSet::new();
-        for def in kind_dependent_definitions(&kinds, &autoscaler) {
+        for def in
+            kind_dependent_definitions(&kinds, &autoscaler).into_iter().filter(|def| !disabled.contains(&def.name))
+        {
             let (runtime, stop) = (runtime.clone(), stop.clone());
             tasks.spawn(async move { runtime.run(def, stop).await });
         }

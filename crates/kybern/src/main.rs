@@ -21,9 +21,17 @@ fn main() -> ExitCode {
     if let Some(code) = commands::cni::run_if_requested() {
         return code;
     }
+    if let Some(result) = kybern_envtest::run_if_requested() {
+        return report(result.map(|()| ExitCode::SUCCESS), 1);
+    }
     let cli = cli::Cli::parse();
     let failure_exit_code = cli.command.failure_exit_code();
-    match commands::run(cli) {
+    report(commands::run(cli), failure_exit_code)
+}
+
+/// Prints the error, if there is one, and returns the exit code.
+fn report(result: anyhow::Result<ExitCode>, failure_exit_code: u8) -> ExitCode {
+    match result {
         Ok(code) => code,
         Err(e) => {
             eprintln!("{}error: {}", kybern_support::journal::error_prefix(), format_error(&e));

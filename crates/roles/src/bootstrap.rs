@@ -105,7 +105,7 @@ const MAX_CONCURRENT_WRITES: usize = 32;
 ///
 /// # Errors
 /// Returns the first error; the caller retries.
-pub(super) async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
+pub async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
     let desired = objects(&controller_roles());
     let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
         desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();

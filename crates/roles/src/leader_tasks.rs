@@ -267,7 +267,8 @@ pub(super) async fn wait_for_leadership(
     Ok(leadership.wait_for(|l| l.leading).await?.term)
 }
 
-fn component_user(name: &str) -> UserInfo {
+/// Returns the user that a controller, the controller manager or the scheduler acts as.
+pub fn component_user(name: &str) -> UserInfo {
     if name == kybern_controller_manager::NAME || name == kybern_scheduler::NAME {
         return UserInfo {
             name: format!("system:{name}"),

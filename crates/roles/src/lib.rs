@@ -30,6 +30,10 @@ mod upgrade_handler;
 mod vip;
 mod witness;
 
+pub use bootstrap::run as create_default_objects;
+pub use leader_tasks::component_user;
+pub use signer::{issue_secret_token, sign_request};
+
 use anyhow::Result;
 use kybern_api::net::ClusterCidrs;
 use kybern_support::defaults::CLUSTER_DOMAIN;

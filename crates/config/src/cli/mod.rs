@@ -3,6 +3,7 @@
 mod agent;
 mod bench;
 mod cluster;
+mod envtest;
 mod history;
 mod machine;
 mod migration;
@@ -14,6 +15,7 @@ pub use bench::{BenchCommand, HollowArgs, RuntimeArgs, TrafficCommand};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 pub use cluster::{ConsoleArgs, StatusArgs, SupportBundleArgs, UpgradeArgs};
+pub use envtest::{EnvtestCommand, EnvtestRunArgs};
 pub use history::{HistoryArgs, OutputFormat};
 use kybern_support::defaults;
 use kybern_support::kubeconfig;
@@ -51,6 +53,9 @@ pub enum Command {
     /// Create and manage development clusters on this machine, with network namespaces as hosts
     #[command(subcommand)]
     Dev(DevCommand),
+    /// Replace kube-apiserver and etcd in the tests of operators, or simulate a cluster
+    #[command(subcommand)]
+    Envtest(EnvtestCommand),
     /// Import, list and remove container images on nodes
     #[command(subcommand)]
     Image(ImageCommand),

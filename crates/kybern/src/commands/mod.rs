@@ -43,6 +43,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         },
         Command::Agent(args) => kybern_roles::agent::run(*args),
         Command::Dev(command) => kybern_dev_cluster::run(command),
+        Command::Envtest(command) => kybern_envtest::run(command),
         Command::Image(command) => image::run(command),
         Command::Token(command) => token::run(command),
         Command::Snapshot(command) => return snapshot::run(command),

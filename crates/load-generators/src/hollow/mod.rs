@@ -12,9 +12,10 @@ mod tasks;
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use kybern_api::environment::SystemClock;
 use kybern_api::error::Reason;
-use kybern_client::http::HttpTransport;
+use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
 use kybern_client::write::Writer;
 use kybern_config::cli::HollowArgs;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tasks::PodTask;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Maximum number of concurrent requests.
@@ -39,28 +41,57 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// # Errors
 /// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.
 pub fn run(args: &HollowArgs) -> Result<()> {
-    let layout = NodeLayout::new(args.nodes, args.pod_cidr)?;
+    let nodes = HollowNodes::new(args.nodes, args.max_pods, args.pod_cidr)?;
     let connection = args.kubeconfig.connection()?;
     kybern_roles::runtime()?.block_on(async {
         let stop = kybern_roles::shutdown_token()?;
+        let start = tokio::time::Instant::now();
+        let registered = stop.run_until_cancelled(nodes.register(connection, &stop)).await;
+        let Some(run_pods) = registered.transpose()? else { return Ok(()) };
+        println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
+        stop.run_until_cancelled(run_pods).await;
+        Ok(())
+    })
+}
+
+/// Simulated nodes, whose pods become Ready without containers.
+#[derive(Debug, Clone, Copy)]
+pub struct HollowNodes {
+    layout: NodeLayout,
+    max_pods: u32,
+}
+
+impl HollowNodes {
+    /// Divides `pod_cidr` among `count` nodes.
+    ///
+    /// # Errors
+    /// Fails if `count` is 0 or the range is too small.
+    pub fn new(count: u32, max_pods: u32, pod_cidr: ipnet::Ipv4Net) -> Result<Self> {
+        Ok(Self { layout: NodeLayout::new(count, pod_cidr)?, max_pods })
+    }
+
+    /// Registers the nodes, and renews their Leases until `stop` is cancelled. Returns a future that simulates their
+    /// pods until it is dropped.
+    ///
+    /// # Errors
+    /// Fails if the nodes cannot be registered.
+    pub async fn register(self, connection: HttpConfig, stop: &CancellationToken) -> Result<BoxFuture<'static, ()>> {
+        let Self { layout, max_pods } = self;
         // The watch has its own connection: while it waits for room in the queue, it must not block the responses to
         // the writes that empty the queue.
         let watch_transport = HttpTransport::new(connection.clone())?;
         let writer = Writer::new(Arc::new(HttpTransport::new(connection)?), "kybern-hollow", 0);
         let clock = Arc::new(SystemClock::default());
-        let start = tokio::time::Instant::now();
-        let hollow_nodes =
-            nodes::Nodes { layout, max_pods: args.max_pods, writer: writer.clone(), clock: clock.clone() };
-        let registered = stop.run_until_cancelled(hollow_nodes.register()).await;
-        let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
-        println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
-        hollow_nodes.spawn_lease_renewals(uids, &stop);
-        let (queue, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
-        // Abort the remaining tasks when this function returns: without a server, they would retry forever.
-        let _worker = AbortOnDropHandle::new(tokio::spawn(tasks::run(queue_receiver, writer, clock)));
-        stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
-        Ok(())
-    })
+        let nodes = nodes::Nodes { layout, max_pods, writer: writer.clone(), clock: clock.clone() };
+        let uids = nodes.register().await.context("cannot register the nodes")?;
+        nodes.spawn_lease_renewals(uids, stop);
+        Ok(Box::pin(async move {
+            let (queue, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
+            // Abort the remaining tasks when this future is dropped: without a server, they would retry forever.
+            let _worker = AbortOnDropHandle::new(tokio::spawn(tasks::run(queue_receiver, writer, clock)));
+            watch_pods(&watch_transport, layout, queue).await;
+        }))
+    }
 }
 
 /// Watches all pods and queues the resulting tasks. Returns when the queue is closed.

@@ -1,0 +1,73 @@
+//! Checks `--feature-gates` and `--runtime-config`. Kybern's features and API versions are fixed, so an entry is
+//! supported only if it asks for what is already the case.
+
+use crate::flags::Flags;
+use anyhow::{Result, bail};
+
+/// Feature gates whose features are always on.
+const ENABLED_GATES: &[&str] = &[
+    "CRDValidationRatcheting",
+    "ContainerRestartRules",
+    "CustomResourceFieldSelectors",
+    "DRAAdminAccess",
+    "DRAExtendedResource",
+    "DRAPrioritizedList",
+    "DynamicResourceAllocation",
+    "EnvFiles",
+    "ImageVolume",
+    "InPlacePodVerticalScaling",
+    "JobManagedBy",
+    "MaxUnavailableStatefulSet",
+    "MultiCIDRServiceAllocator",
+    "MutatingAdmissionPolicy",
+    "PodLevelResources",
+    "SidecarContainers",
+    "UserNamespacesSupport",
+    "ValidatingAdmissionPolicy",
+    "VolumeAttributesClass",
+    "WatchList",
+];
+
+/// Feature gates whose features are absent.
+const DISABLED_GATES: &[&str] =
+    &["ClusterTrustBundle", "CoordinatedLeaderElection", "PodCertificateRequest", "StorageVersionMigrator"];
+
+/// Reads both flags, and reports their unsupported entries.
+pub(crate) fn check(flags: &mut Flags) -> Result<()> {
+    check_switches(flags, "feature-gates", |gate, is_on| {
+        let gates = if is_on { ENABLED_GATES } else { DISABLED_GATES };
+        gates.contains(&gate)
+    })?;
+    check_switches(flags, "runtime-config", |api, is_on| api != "api/all" && is_served(api) == is_on)
+}
+
+/// Checks a list of `NAME=BOOLEAN` entries.
+fn check_switches(flags: &mut Flags, flag: &str, is_supported: fn(&str, bool) -> bool) -> Result<()> {
+    for entry in flags.take_list(flag) {
+        let (name, value) = entry.split_once('=').unwrap_or((&entry, "true"));
+        let is_on = match value.to_ascii_lowercase().as_str() {
+            "true" | "t" | "1" => true,
+            "false" | "f" | "0" => false,
+            _ => bail!("--{flag}={entry} is invalid: the value must be true or false"),
+        };
+        if !is_supported(name, is_on) {
+            flags.report_unsupported(name, format!("--{flag}={entry}"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if Kybern serves `GROUP/VERSION` or `GROUP/VERSION/RESOURCE`.
+fn is_served(api: &str) -> bool {
+    if ["v1", "api/ga"].contains(&api) {
+        return true;
+    }
+    let mut parts = api.splitn(3, '/');
+    let group = parts.next().filter(|group| *group != "api").unwrap_or_default();
+    let (version, resource) = (parts.next().unwrap_or_default(), parts.next());
+    kybern_api::kinds::table().iter().any(|def| {
+        def.group == group
+            && def.served.iter().any(|served| served.version == version)
+            && resource.is_none_or(|plural| def.plural == plural)
+    })
+}

@@ -1,0 +1,126 @@
+//! Translates the flags of kube-apiserver.
+
+use crate::credentials::Credentials;
+use crate::features;
+use crate::flags::Flags;
+use anyhow::{Context, Result, bail};
+use kybern_admission::{Chain, ChainOptions};
+use kybern_apiserver::Config;
+use kybern_rbac::UnionAuthorizer;
+use kybern_rbac::config::AuthorizerKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+/// envtest searches this text for flags, and passes `--insecure-port` if it is listed.
+pub(crate) const HELP: &str = "\
+Kybern's kube-apiserver for envtest. It keeps its data in memory, and stops when its parent process ends.
+
+Flags, as in Kubernetes:
+  --advertise-address, --bind-address, --secure-port
+  --cert-dir, --tls-cert-file, --tls-private-key-file, --client-ca-file
+  --service-account-issuer, --service-account-key-file, --service-account-signing-key-file
+  --api-audiences, --authorization-mode
+  --enable-admission-plugins, --disable-admission-plugins
+  --service-cluster-ip-range, --service-node-port-range
+  --allow-privileged, --feature-gates, --runtime-config
+
+Environment variables:
+  KYBERN_ENVTEST_CONTROLLERS  none (default), gc or all
+  KYBERN_ENVTEST_IGNORE       unsupported settings to ignore, separated by commas
+  KYBERN_LOG                  log filter";
+
+/// Flags that do not affect the responses of the API.
+const FLAGS_WITHOUT_EFFECT: &[&str] = &["etcd-servers", "etcd-prefix", "v", "vmodule", "logging-format"];
+/// Admission plugins that are on by default in Kybern, but not in kube-apiserver.
+const OPT_IN_PLUGINS: [&str; 2] = ["DenyServiceExternalIPs", "NodeRestriction"];
+/// Admission plugins of kube-apiserver that are a fixed part of Kybern's request pipeline.
+const FIXED_PLUGINS: [&str; 4] =
+    ["MutatingAdmissionPolicy", "MutatingAdmissionWebhook", "ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"];
+/// The default of kube-apiserver.
+const SERVICE_CIDR: &str = "10.0.0.0/24";
+/// Short, because the results of open requests are lost with the data anyway.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The settings of the API server.
+pub(crate) struct Settings {
+    pub(crate) listen_address: SocketAddr,
+    pub(crate) config: Config,
+    pub(crate) credentials: Credentials,
+    pub(crate) authorizer: UnionAuthorizer,
+    pub(crate) admission: Chain,
+}
+
+impl Settings {
+    /// Returns the settings of `kybern envtest run`.
+    pub(crate) fn for_simulation(listen_address: SocketAddr) -> Result<Self> {
+        let disable = OPT_IN_PLUGINS.map(str::to_owned).into();
+        Ok(Self {
+            listen_address,
+            config: Config { drain_timeout: DRAIN_TIMEOUT, ..Config::new(listen_address) },
+            credentials: Credentials::generate()?,
+            authorizer: UnionAuthorizer::new(),
+            admission: Chain::new(&ChainOptions { disable, ..ChainOptions::default() })?,
+        })
+    }
+
+    /// Reads the flags and the files that they name.
+    pub(crate) fn load(mut flags: Flags) -> Result<Self> {
+        flags.take_any(FLAGS_WITHOUT_EFFECT);
+        let ip = flags.take("bind-address")?.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let port = flags.take_required::<std::num::NonZeroU16>("secure-port")?.get();
+        let mut config = Config::new(SocketAddr::new(flags.take("advertise-address")?.unwrap_or(ip), port));
+        config.drain_timeout = DRAIN_TIMEOUT;
+        config.ranges.services = match flags.take("service-cluster-ip-range")? {
+            Some(ranges) => ranges,
+            None => SERVICE_CIDR.parse().map_err(anyhow::Error::msg)?,
+        };
+        if let Some(text) = flags.take::<String>("service-node-port-range")? {
+            config.ranges.node_ports = parse_port_range(&text)
+                .with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))?;
+        }
+        if flags.take("allow-privileged")? != Some(true) {
+            flags.report_unsupported("allow-privileged", "--allow-privileged=false".into());
+        }
+        features::check(&mut flags)?;
+        let (authorizer, admission) = (authorizer(&mut flags), admission(&mut flags)?);
+        let credentials = Credentials::load(&mut flags)?;
+        flags.finish()?;
+        Ok(Self { listen_address: SocketAddr::new(ip, port), config, credentials, authorizer, admission })
+    }
+}
+
+fn parse_port_range(text: &str) -> Option<(u16, u16)> {
+    let (first, last) = text.split_once('-')?;
+    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    (0 < first && first <= last).then_some((first, last))
+}
+
+fn authorizer(flags: &mut Flags) -> UnionAuthorizer {
+    let modes = flags.take_list("authorization-mode");
+    let has_mode = |name: &str| modes.iter().any(|mode| mode == name);
+    if !has_mode("RBAC") || modes.iter().any(|mode| mode != "RBAC" && mode != "Node") {
+        flags.report_unsupported("authorization-mode", format!("--authorization-mode={}", modes.join(",")));
+    }
+    let node = has_mode("Node").then_some(AuthorizerKind::Node);
+    UnionAuthorizer::with_authorizers(node.into_iter().chain([AuthorizerKind::Rbac]).collect())
+}
+
+fn admission(flags: &mut Flags) -> Result<Chain> {
+    let mut enable = flags.take_list("enable-admission-plugins");
+    let mut disable = flags.take_list("disable-admission-plugins");
+    if let Some(name) = enable.iter().find(|name| disable.contains(name)) {
+        bail!("the admission plugin {name} is both enabled and disabled; remove it from one of the flags");
+    }
+    enable.retain(|name| !FIXED_PLUGINS.contains(&name.as_str()));
+    for (verb, names) in [("enable", &mut enable), ("disable", &mut disable)] {
+        for name in names.extract_if(.., |name| !is_known_plugin(name)) {
+            flags.report_unsupported(&name, format!("--{verb}-admission-plugins={name}"));
+        }
+    }
+    disable.extend(OPT_IN_PLUGINS.map(str::to_owned).into_iter().filter(|name| !enable.contains(name)));
+    Ok(Chain::new(&ChainOptions { enable, disable, ..ChainOptions::default() })?)
+}
+
+fn is_known_plugin(name: &str) -> bool {
+    Chain::new(&ChainOptions { disable: vec![name.to_owned()], ..ChainOptions::default() }).is_ok()
+}
