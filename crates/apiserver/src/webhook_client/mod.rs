@@ -131,13 +131,27 @@ impl WebhookClient {
 
 fn build_request(endpoint: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
     let (host, path) = host_and_path(&endpoint.client_config);
-    Request::post(format!("{path}?timeout={}s", endpoint.timeout.as_secs()))
+    Request::post(format!("{}?timeout={}s", clean_path(&path), endpoint.timeout.as_secs()))
         .header(header::HOST, host)
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::ACCEPT, "application/json")
         .header(header::USER_AGENT, "kube-apiserver-admission")
         .body(Full::new(Bytes::from(body)))
         .map_err(|e| e.to_string())
+}
+
+/// Removes empty, `.` and `..` segments, as kube-apiserver does. envtest registers paths that start with two slashes,
+/// which Go's HTTP server would answer with a redirect.
+fn clean_path(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
+    format!("/{}", segments.join("/"))
 }
 
 /// Returns the host (with the port, if there is one) and the path.
@@ -209,6 +223,16 @@ mod tests {
             assert_eq!(connection_error(&error), format!("tls: failed to verify certificate: x509: {reason}"));
         }
         assert_eq!(connection_error(&std::io::Error::other("reset")), "reset");
+    }
+
+    #[test]
+    fn request_paths_are_cleaned() {
+        for (path, expected) in [("", "/"), ("/..", "/"), ("//validate", "/validate"), ("//a/./b/../c/", "/a/c")] {
+            let client_config = WebhookClientConfig::Url(format!("https://127.0.0.1:9443{path}"));
+            let endpoint =
+                WebhookEndpoint { client_config, ca_bundle: Vec::new(), timeout: std::time::Duration::from_secs(1) };
+            assert_eq!(build_request(&endpoint, Vec::new()).unwrap().uri().path(), expected);
+        }
     }
 
     #[test]
