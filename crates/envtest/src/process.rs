@@ -1,4 +1,4 @@
-//! What both programs share: their listener and their lifetime.
+//! The listener and the shutdown handling of `kube-apiserver` and `etcd`.
 
 use anyhow::{Context, Result};
 use std::fmt::Display;
