@@ -8,7 +8,8 @@ use std::process::Command;
 /// Each crate and the workspace crates that it may depend on. Names omit the prefix `kybern-`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json", &[]),
-    ("api", &[]),
+    ("packed", &[]),
+    ("api", &["packed"]),
     ("wire", &[]),
     ("stream", &[]),
     ("supervise", &[]),
@@ -18,7 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("etcd-snapshot", &[]),
     ("cel", &["api"]),
     ("extensions", &["api", "cel"]),
-    ("raftstore", &["wire", "supervise"]),
+    ("raftstore", &["packed", "wire", "supervise"]),
     ("etcd", &["api", "wire", "raftstore", "etcd-snapshot", "supervise"]),
     ("authn", &["api", "cel"]),
     ("rbac", &["api", "cel"]),

@@ -38,7 +38,7 @@ impl<T: DeserializeOwned> ViewCache<T> {
     /// # Errors
     /// If the object cannot be deserialised as `T`.
     pub(crate) fn get_or_decode(&self, object: &Object) -> Result<Arc<T>, kybern_json::Error> {
-        let address = (object.bytes.as_ptr() as usize, object.bytes.len());
+        let address = (object.bytes.own_memory().as_ptr() as usize, object.bytes.len());
         if let Some(Entry { view, .. }) = self.0.lock().get(&address) {
             return Ok(Arc::clone(view));
         }

@@ -3,10 +3,11 @@
 
 use crate::codec;
 use crate::table_cells::CachedRow;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::sync::Arc;
+
+pub use kybern_packed::PackedBytes;
 
 /// An owner reference, with the fields that controllers and the garbage collector need.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +128,7 @@ pub struct Object {
     /// metadata.resourceVersion: the revision of the last write.
     pub revision: u64,
     /// The JSON.
-    pub bytes: Bytes,
+    pub bytes: PackedBytes,
 }
 
 impl Object {
@@ -138,15 +139,16 @@ impl Object {
     /// # Errors
     /// When `T` does not match the stored JSON.
     pub fn deserialize<T: serde::de::DeserializeOwned>(&self) -> Result<T, kybern_json::Error> {
-        let stripped = codec::without_managed_fields(&self.bytes);
-        kybern_json::from_slice(stripped.as_deref().unwrap_or(&self.bytes))
+        let json = self.bytes.unpack();
+        let stripped = codec::without_managed_fields(&json);
+        kybern_json::from_slice(stripped.as_deref().unwrap_or(&json))
     }
     /// Decodes the object into a JSON tree, for code that modifies it or handles any kind.
     ///
     /// # Errors
     /// When the bytes are not JSON, which indicates a bug in the store.
     pub fn tree(&self) -> Result<kybern_json::Value, kybern_json::Error> {
-        kybern_json::from_slice(&self.bytes)
+        kybern_json::from_slice(&self.bytes.unpack())
     }
 }
 

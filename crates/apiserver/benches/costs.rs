@@ -303,7 +303,7 @@ impl Stages {
         let bytes = codec::with_revision(&encoded, 1_000_000);
         let metadata_reader = ObjectMetaReader::new(Arc::new(self.def.clone()));
         measure_stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
-        let object = Object { metadata: Arc::new(encoded.metadata), revision: 1_000_000, bytes: bytes.clone() };
+        let object = Object { metadata: Arc::new(encoded.metadata), revision: 1_000_000, bytes: bytes.clone().into() };
         measure_stage("each component: typed pod", &object, |object| object.deserialize::<Pod>().expect("a pod"));
         measure_stage("drop the tree", pod, |pod| drop(std::mem::take(pod)));
         bytes

@@ -42,7 +42,7 @@ pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects:
             "the certificate of node {name} has expired, and the node or its Lease does not exist"
         ));
     };
-    match kybern_json::from_slice::<Lease>(&lease.bytes) {
+    match kybern_json::from_slice::<Lease>(&lease.bytes.unpack()) {
         Ok(lease) if lease.spec.renew_time.as_second() <= not_after => {
             AuthOutcome::Authenticated(Arc::new(UserInfo { groups: vec![EXPIRED_NODES_GROUP.to_owned()], ..user }))
         }

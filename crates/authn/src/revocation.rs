@@ -37,7 +37,7 @@ impl RevocationList {
         if parsed.revision != config_map.revision {
             // A list that cannot be decoded revokes no further certificates. The previous revocations stay in
             // effect.
-            if let Ok(view) = kybern_json::from_slice::<ConfigMapView>(&config_map.bytes) {
+            if let Ok(view) = kybern_json::from_slice::<ConfigMapView>(&config_map.bytes.unpack()) {
                 parsed = Arc::new(ParsedList { revision: config_map.revision, reasons: view.data });
                 self.0.store(parsed.clone());
             }

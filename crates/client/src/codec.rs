@@ -119,7 +119,7 @@ fn parse_raw_object(raw: &RawValue) -> Result<Object, Error> {
     bytes.push(b'}');
     // Release spare capacity, because informers cache many objects for a long time.
     bytes.shrink_to_fit();
-    Ok(Object { metadata: Arc::new(meta.into_object_meta()), revision, bytes: Bytes::from(bytes) })
+    Ok(Object { metadata: Arc::new(meta.into_object_meta()), revision, bytes: Bytes::from(bytes).into() })
 }
 
 fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> {
@@ -221,7 +221,7 @@ mod tests {
         let json = br#"{"kind":"ConfigMap","apiVersion":"v1","data":{"a":"1"},"metadata":{"name":"c","namespace":"n","resourceVersion":"7","labels":{"b":"2","a":"1"},"managedFields":[{"manager":"m"}]}}"#;
         let object = parse_object(json).expect("object");
         assert_eq!(object.revision, 7);
-        assert!(object.bytes.starts_with(b"{\"metadata\":{"));
+        assert!(object.bytes.unpack().starts_with(b"{\"metadata\":{"));
         assert_eq!(object.metadata.labels[0].0, "a");
         let tree = object.tree().expect("tree");
         assert_eq!(tree["data"]["a"], "1");

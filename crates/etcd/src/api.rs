@@ -182,7 +182,7 @@ impl Api {
     /// `Internal` if an object cannot be decoded.
     pub(crate) fn client_value(&self, entry: &Entry) -> Result<Bytes, Status> {
         if !entry.is_object() {
-            return Ok(entry.kv.value.clone());
+            return Ok(entry.kv.value.to_bytes());
         }
         self.objects.value(&entry.kv).map_err(|reason| {
             let key = String::from_utf8_lossy(&entry.key);

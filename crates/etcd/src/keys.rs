@@ -55,7 +55,7 @@ pub(crate) fn lease_index_key(id: i64, key: &[u8]) -> Bytes {
 /// Returns the last compacted revision, or -1 before the first compaction.
 pub(crate) fn compacted_revision(view: &dyn View) -> i64 {
     let kv = view.get(COMPACTED_REVISION_KEY);
-    kv.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(-1)
+    kv.and_then(|kv| std::str::from_utf8(&kv.value.unpack()).ok()?.parse().ok()).unwrap_or(-1)
 }
 
 fn join(prefix: &[u8], rest: &[u8]) -> Bytes {

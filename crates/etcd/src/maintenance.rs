@@ -61,7 +61,7 @@ fn checksum(view: &dyn View) -> u32 {
             }
             hasher.update(&kv.lease.to_be_bytes());
             hasher.update(&kv.key);
-            hasher.update(&kv.value);
+            hasher.update(&kv.value.unpack());
         }
         match page.last() {
             Some(last) if has_more => start = Bytes::from([&last.key[..], b"\0"].concat()),

@@ -180,7 +180,7 @@ fn claim_names(pod: &Pod) -> Vec<String> {
 }
 
 fn raw_json(object: &Object) -> Result<Box<RawValue>> {
-    kybern_json::from_slice(&object.bytes).map_err(|source| Error::Decode { target: "object", source })
+    kybern_json::from_slice(&object.bytes.unpack()).map_err(|source| Error::Decode { target: "object", source })
 }
 
 fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {

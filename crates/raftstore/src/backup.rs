@@ -178,7 +178,8 @@ fn raise_revisions(mut kv: KeyValue, bump: Revision) -> Result<KeyValue, Error> 
     kv.mod_revision = kv.mod_revision.checked_add(bump).ok_or(Error::Damaged)?;
     kv.create_revision = kv.create_revision.checked_add(bump).ok_or(Error::Damaged)?;
     if let Some(offset) = kv.revision_offset {
-        let (before, rest) = kv.value.split_at_checked(offset as usize).ok_or(Error::Damaged)?;
+        let value = kv.value.to_bytes();
+        let (before, rest) = value.split_at_checked(offset as usize).ok_or(Error::Damaged)?;
         let after = rest.strip_prefix(old_revision.as_bytes()).ok_or(Error::Damaged)?;
         kv.value = [before, kv.mod_revision.to_string().as_bytes(), after].concat().into();
     }
@@ -197,7 +198,7 @@ mod tests {
     fn key_value(value: &str, revision_offset: Option<u32>) -> KeyValue {
         KeyValue {
             key: "k".into(),
-            value: Bytes::copy_from_slice(value.as_bytes()),
+            value: Bytes::copy_from_slice(value.as_bytes()).into(),
             create_revision: 7,
             mod_revision: 42,
             version: 3,

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+pub use kybern_packed::PackedBytes;
+
 /// A store revision. 0 means none.
 pub type Revision = u64;
 
@@ -12,7 +14,7 @@ pub struct KeyValue {
     /// The key.
     pub key: Bytes,
     /// The value, with the revision already inserted at `revision_offset`. All views and events share this one copy.
-    pub value: Bytes,
+    pub value: PackedBytes,
     /// The revision at which the key was created.
     pub create_revision: Revision,
     /// Revision of the last write.

@@ -76,14 +76,12 @@ fn write_key(out: &mut Vec<u8>, key: &str) {
 /// # Errors
 /// 500 when the stored bytes are not JSON, which indicates a bug in the store.
 pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<Bytes, Status> {
-    let converted;
     let body = if served.is_stored_form() {
-        &object.bytes
+        object.bytes.to_bytes()
     } else {
         let mut tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
         convert_to(served, &mut tree);
-        converted = stored_bytes(&tree, &object.revision.to_string());
-        &converted
+        stored_bytes(&tree, &object.revision.to_string())
     };
     // The prefix has its own opening brace, so the one in `body` is skipped.
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))

@@ -255,7 +255,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     assert_eq!(encoded.metadata.controller().map(|o| o.name.as_str()), Some("o"));
     let bytes = with_revision(&encoded, 17);
     assert!(bytes.starts_with(br#"{"metadata":{"resourceVersion":"17",""#));
-    let object = Object { metadata: Arc::new(encoded.metadata), revision: 17, bytes };
+    let object = Object { metadata: Arc::new(encoded.metadata), revision: 17, bytes: bytes.into() };
     let response = render(&def, &def.served[0], &object).unwrap();
     let rendered: Value = kybern_json::from_slice(&response).unwrap();
     let mut expected = tree;
@@ -263,7 +263,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     expected["apiVersion"] = "apps/v1".into();
     expected["metadata"]["resourceVersion"] = "17".into();
     assert_eq!(rendered, expected);
-    assert_eq!(decode_stored(&object.bytes, &def).unwrap()["spec"]["replicas"], 1);
+    assert_eq!(decode_stored(&object.bytes.unpack(), &def).unwrap()["spec"]["replicas"], 1);
 }
 
 #[test]

@@ -145,14 +145,14 @@ mod tests {
 
     fn pod(node: &str) -> Object {
         let metadata = ObjectMeta { selectable_fields: [node].into_iter().collect(), ..ObjectMeta::default() };
-        Object { metadata: Arc::new(metadata), revision: 1, bytes: Bytes::new() }
+        Object { metadata: Arc::new(metadata), revision: 1, bytes: Bytes::new().into() }
     }
 
     #[test]
     fn a_range_ends_with_its_prefix() {
         let mut objects = Objects::new(None);
         for suffix in ["a-b/x", "a/x", "a/y", "a0/x", "b/x"] {
-            objects.insert(suffix.into(), Object { metadata: Arc::default(), revision: 1, bytes: Bytes::new() });
+            objects.insert(suffix.into(), Object { metadata: Arc::default(), revision: 1, bytes: Bytes::new().into() });
         }
         let suffixes = |prefix, start: Option<&str>| -> Vec<Bytes> {
             objects.range(prefix, start.map(str::as_bytes)).map(|(suffix, _)| suffix.clone()).collect()
@@ -173,7 +173,7 @@ mod tests {
         for i in 0..1000 {
             let labels = [("app".into(), format!("a{}", i % 100).into()), ("tier".into(), "web".into())];
             let metadata = Arc::new(ObjectMeta { labels: labels.into_iter().collect(), ..ObjectMeta::default() });
-            objects.insert(format!("n/{i:03}").into(), Object { metadata, revision: 1, bytes: Bytes::new() });
+            objects.insert(format!("n/{i:03}").into(), Object { metadata, revision: 1, bytes: Bytes::new().into() });
         }
         let matches_and_candidates = |labels: &str| {
             let selector = Selector::parse(def, labels, "").expect("a selector");

@@ -166,7 +166,7 @@ mod tests {
     }
 
     fn object(revision: u64, size: usize) -> Object {
-        Object { metadata: Arc::default(), revision, bytes: Bytes::from(vec![0; size]) }
+        Object { metadata: Arc::default(), revision, bytes: Bytes::from(vec![0; size]).into() }
     }
 
     #[tokio::test]

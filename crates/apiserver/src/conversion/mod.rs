@@ -110,7 +110,7 @@ impl Converter {
         };
         let is_storage_version = resource.api_version() == storage.api_version();
         let needs_no_conversion =
-            |object: &Object| is_storage_version && storage.needs_no_version_change(&object.bytes);
+            |object: &Object| is_storage_version && storage.needs_no_version_change(&object.bytes.unpack());
         if objects.iter().all(needs_no_conversion) {
             return Ok(objects);
         }
@@ -164,7 +164,7 @@ impl Converter {
         let encoded = trees.iter().zip(objects).map(|(tree, object)| {
             let encoded = codec::encode(def, tree);
             let bytes = codec::with_revision(&encoded, object.revision);
-            Object { metadata: Arc::new(encoded.metadata), revision: object.revision, bytes }
+            Object { metadata: Arc::new(encoded.metadata), revision: object.revision, bytes: bytes.into() }
         });
         Ok(encoded.collect())
     }
@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn objects_per_call_are_limited_by_count_and_total_size() {
-        let object = |size: usize| Object { metadata: Arc::default(), revision: 1, bytes: Bytes::from(vec![0; size]) };
+        let object =
+            |size: usize| Object { metadata: Arc::default(), revision: 1, bytes: Bytes::from(vec![0; size]).into() };
         let objects_per_call = |objects| split_into_calls(objects).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(objects_per_call(vec![object(10); 1001]), [500, 500, 1]);
         assert_eq!(objects_per_call(vec![object(MAX_BYTES), object(1), object(1), object(2 * MAX_BYTES)]), [1, 2, 1]);

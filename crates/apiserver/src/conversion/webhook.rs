@@ -52,7 +52,7 @@ impl Conversion {
     pub(crate) fn stored_tree(&self, storage: &CustomStorage, object: &Object) -> Result<Value, Status> {
         let mut tree =
             object.tree().map_err(|error| Status::internal(format!("cannot decode a stored object: {error}")))?;
-        tree["apiVersion"] = storage.version_of(&object.bytes).into();
+        tree["apiVersion"] = storage.version_of(&object.bytes.unpack()).into();
         Ok(tree)
     }
 }

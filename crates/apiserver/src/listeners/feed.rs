@@ -150,7 +150,7 @@ impl Subscription {
             EventType::Modified => Type::Modified,
             EventType::Deleted => Type::Deleted,
         };
-        self.send(event_type, object.revision, object.bytes).await
+        self.send(event_type, object.revision, object.bytes.to_bytes()).await
     }
 
     async fn send(&self, event_type: Type, revision: u64, object: Bytes) -> Result<(), Disconnected> {

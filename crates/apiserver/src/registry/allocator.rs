@@ -49,7 +49,7 @@ impl<'a> Owner<'a> {
     pub(super) fn owns(&self, pool: Pool, entry: &KeyValue) -> bool {
         match pool {
             Pool::NodePort => entry.value == self.namespaced_name(),
-            Pool::ServiceAddress => kybern_json::from_slice::<Value>(&entry.value).is_ok_and(|address| {
+            Pool::ServiceAddress => kybern_json::from_slice::<Value>(&entry.value.unpack()).is_ok_and(|address| {
                 let parent = |key: &str| tree::text(&address, &format!("spec.parentRef.{key}")).to_owned();
                 (parent("resource"), parent("namespace"), parent("name"))
                     == (self.def.plural.to_string(), self.namespace.clone(), self.name.clone())

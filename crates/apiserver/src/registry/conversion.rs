@@ -24,7 +24,7 @@ impl ObjectWriter<'_> {
         let kind = &self.resource.kind;
         match (&kind.conversion, kind.decoder.custom_storage()) {
             (Some(conversion), Some(storage)) => conversion.stored_tree(storage, object),
-            _ => codec::decode_for_update(&object.bytes, self.resource.def()),
+            _ => codec::decode_for_update(&object.bytes.unpack(), self.resource.def()),
         }
     }
 
@@ -34,7 +34,7 @@ impl ObjectWriter<'_> {
             return Ok(());
         }
         stored.object = self.server.converter.convert_object(self.resource, stored.object.clone()).await?;
-        stored.tree = codec::decode_for_update(&stored.object.bytes, self.resource.def())?;
+        stored.tree = codec::decode_for_update(&stored.object.bytes.unpack(), self.resource.def())?;
         Ok(())
     }
 
@@ -82,7 +82,7 @@ impl ObjectWriter<'_> {
             Err(status) => {
                 tracing::warn!(error = status.message, "cannot convert the stored object for the response");
                 let bytes = codec::with_revision(&unconverted, revision);
-                Object { metadata: Arc::new(unconverted.metadata), revision, bytes }
+                Object { metadata: Arc::new(unconverted.metadata), revision, bytes: bytes.into() }
             }
         }
     }

@@ -1,10 +1,9 @@
 //! Reads and writes the stored form of custom resources.
 
 use crate::conversion::conversion_error;
-use bytes::Bytes;
 use kybern_api::codec::{self, EncodedObject};
 use kybern_api::error::Status;
-use kybern_api::object::Object;
+use kybern_api::object::{Object, PackedBytes};
 use kybern_extensions::conversion::undeclared_version_message;
 use kybern_extensions::kind::StorageFormat;
 use kybern_extensions::stored_version::{api_version, with_api_version, without_api_version};
@@ -47,7 +46,10 @@ impl CustomStorage {
     /// # Errors
     /// 500 if it is not.
     pub(crate) fn check_entry(&self, entry: &KeyValue) -> Result<(), Status> {
-        let version = self.version_of(&entry.value);
+        self.check_version(self.version_of(&entry.value.unpack()))
+    }
+
+    fn check_version(&self, version: &str) -> Result<(), Status> {
         if self.is_undeclared(version) { Err(conversion_error(undeclared_version_message(version))) } else { Ok(()) }
     }
 
@@ -55,12 +57,11 @@ impl CustomStorage {
     ///
     /// # Errors
     /// 500 for the first object that is in another version.
-    pub(crate) fn check_objects<'a>(&self, objects: impl Iterator<Item = &'a Object>) -> Result<(), Status> {
+    pub(crate) fn check_objects<'a>(&self, mut objects: impl Iterator<Item = &'a Object>) -> Result<(), Status> {
         if !self.has_read_undeclared.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let undeclared = objects.filter_map(|object| api_version(&object.bytes)).find(|v| self.is_undeclared(v));
-        undeclared.map_or(Ok(()), |version| Err(conversion_error(undeclared_version_message(version))))
+        objects.try_for_each(|object| api_version(&object.bytes.unpack()).map_or(Ok(()), |v| self.check_version(v)))
     }
 
     /// Returns the `apiVersion` of the storage version.
@@ -81,7 +82,7 @@ impl CustomStorage {
 
     /// Returns true if the entry is not in the storage version, so that even a no-op write must store it again.
     pub(super) fn is_stale(&self, entry: &KeyValue) -> bool {
-        self.version_of(&entry.value) != self.format.api_version
+        self.version_of(&entry.value.unpack()) != self.format.api_version
     }
 
     /// Serialises an object for the store in the given version.
@@ -94,15 +95,16 @@ impl CustomStorage {
     }
 
     /// Returns the JSON of the object in a store entry.
-    pub(super) fn read(&self, entry: &KeyValue) -> Result<Bytes, String> {
-        let is_storage_version = !self.is_stale(entry);
+    pub(super) fn read(&self, entry: &KeyValue) -> Result<PackedBytes, String> {
+        let json = entry.value.to_bytes();
+        let version = self.version_of(&json);
+        let is_storage_version = version == self.format.api_version;
         if !is_storage_version && self.format.has_webhook {
             return Ok(entry.value.clone());
         }
-        let version = self.version_of(&entry.value);
         if !is_storage_version && self.is_undeclared(version) {
             self.has_read_undeclared.store(true, Ordering::Relaxed);
-            return Ok(with_api_version(&without_api_version(&entry.value), version));
+            return Ok(with_api_version(&without_api_version(&json), version).into());
         }
         if entry.mod_revision <= self.old_schema_until || !is_storage_version {
             return self.apply_current_schema(entry);
@@ -111,23 +113,25 @@ impl CustomStorage {
     }
 
     /// Removes the `apiVersion` from a stored object, unless a webhook may have to convert the object.
-    fn strip_unneeded_version(&self, stored: &Bytes) -> Bytes {
-        if self.format.has_webhook { stored.clone() } else { without_api_version(stored) }
+    fn strip_unneeded_version(&self, stored: &PackedBytes) -> PackedBytes {
+        let json = stored.to_bytes();
+        let is_unchanged = self.format.has_webhook || api_version(&json).is_none();
+        if is_unchanged { stored.clone() } else { without_api_version(&json).into() }
     }
 
     /// Applies the current schema: removes undeclared fields and sets new defaults.
-    fn apply_current_schema(&self, entry: &KeyValue) -> Result<Bytes, String> {
+    fn apply_current_schema(&self, entry: &KeyValue) -> Result<PackedBytes, String> {
         let def = &self.format.def;
         let Some(custom) = &def.stored_version().custom else {
             return Ok(self.strip_unneeded_version(&entry.value));
         };
-        let stored: Value = kybern_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
+        let stored: Value = kybern_json::from_slice(&entry.value.unpack()).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
         custom.prune_and_default_stored(&mut tree);
         if tree == stored {
             return Ok(self.strip_unneeded_version(&entry.value));
         }
         let bytes = codec::with_revision(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
-        Ok(self.strip_unneeded_version(&bytes))
+        Ok(self.strip_unneeded_version(&bytes.into()))
     }
 }

@@ -6,7 +6,7 @@ use crate::registry::custom_storage::CustomStorage;
 use bytes::Bytes;
 use kybern_api::codec::ObjectMetaReader;
 use kybern_api::kind::KindDef;
-use kybern_api::object::Object;
+use kybern_api::object::{Object, PackedBytes};
 use kybern_extensions::kind::StorageFormat;
 use kybern_raftstore::model::KeyValue;
 use std::sync::Arc;
@@ -88,22 +88,22 @@ impl ObjectDecoder {
     }
 
     /// Returns the JSON of the object in a store entry, with the revision as its `resourceVersion`.
-    pub fn object_json(&self, entry: &KeyValue) -> Result<Bytes, String> {
+    pub fn object_json(&self, entry: &KeyValue) -> Result<PackedBytes, String> {
         if let Some(custom) = &self.custom {
             return custom.read(entry);
         }
         if !self.metadata_reader.def().encrypted {
             return Ok(entry.value.clone());
         }
-        let plain = self.encryptor.decrypt(&entry.key, &entry.value)?;
-        Ok(insert_revision(&plain, entry.mod_revision))
+        let plain = self.encryptor.decrypt(&entry.key, &entry.value.unpack())?;
+        Ok(insert_revision(&plain, entry.mod_revision).into())
     }
 
     /// Returns true if the entry was encrypted with an old key, or is not in the storage version.
     pub fn is_stale(&self, entry: &KeyValue) -> bool {
         match &self.custom {
             Some(custom) => custom.is_stale(entry),
-            None => self.metadata_reader.def().encrypted && self.encryptor.is_stale(&entry.value),
+            None => self.metadata_reader.def().encrypted && self.encryptor.is_stale(&entry.value.unpack()),
         }
     }
 
@@ -120,7 +120,8 @@ impl ObjectDecoder {
 impl Decoder for ObjectDecoder {
     fn decode(&self, entry: &KeyValue) -> Option<Object> {
         let result = self.object_json(entry).and_then(|json| {
-            self.metadata_reader.read(&json).map(|metadata| (metadata, json)).map_err(|e| e.to_string())
+            let metadata = self.metadata_reader.read(&json.unpack()).map_err(|e| e.to_string())?;
+            Ok((metadata, json))
         });
         match result {
             Ok((metadata, bytes)) => Some(Object { metadata: Arc::new(metadata), revision: entry.mod_revision, bytes }),
@@ -145,7 +146,8 @@ pub fn insert_revision(plain: &[u8], revision: u64) -> Bytes {
 /// Returns a copy of the object with another revision. For example, a deleted object is reported with the revision of
 /// its deletion.
 pub fn with_revision(object: &Object, revision: u64) -> Object {
-    let rest = object.bytes.get(REVISION_PREFIX.len()..).unwrap_or_default();
+    let json = object.bytes.unpack();
+    let rest = json.get(REVISION_PREFIX.len()..).unwrap_or_default();
     let digit_count = rest.iter().take_while(|b| b.is_ascii_digit()).count();
     let bytes = [REVISION_PREFIX, revision.to_string().as_bytes(), &rest[digit_count..]].concat();
     Object { metadata: object.metadata.clone(), revision, bytes: bytes.into() }
@@ -167,10 +169,10 @@ mod tests {
     fn revision_is_inserted_and_replaced() {
         let bytes = insert_revision(br#"{"metadata":{"resourceVersion":"","name":"a"}}"#, 42);
         assert_eq!(bytes, r#"{"metadata":{"resourceVersion":"42","name":"a"}}"#);
-        let object = Object { metadata: Arc::default(), revision: 42, bytes };
+        let object = Object { metadata: Arc::default(), revision: 42, bytes: bytes.into() };
         let restamped = with_revision(&object, 1042);
         assert_eq!(
-            (restamped.revision, restamped.bytes.as_ref()),
+            (restamped.revision, &*restamped.bytes.unpack()),
             (1042, br#"{"metadata":{"resourceVersion":"1042","name":"a"}}"#.as_ref())
         );
     }

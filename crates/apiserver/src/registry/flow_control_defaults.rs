@@ -57,7 +57,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
 fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
     let snapshot = kind.cache.snapshot(0);
     let pending_write = |object: &kybern_api::object::Object| {
-        let stored = codec::decode_stored(&object.bytes, &kind.def).ok()?;
+        let stored = codec::decode_stored(&object.bytes.unpack(), &kind.def).ok()?;
         let name = object.metadata.name.as_str();
         let default =
             defaults.iter().find(|default| default["kind"] == *kind.def.kind && default["metadata"]["name"] == name);

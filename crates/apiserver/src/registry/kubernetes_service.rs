@@ -162,7 +162,7 @@ fn live_servers(store: &dyn Store) -> BTreeMap<SocketAddr, u64> {
         let address = std::str::from_utf8(&key[SERVER_LEASES.len()..]).ok()?.parse().ok()?;
         Some((address, std::str::from_utf8(value).ok()?.parse().ok()?))
     };
-    leases.iter().filter_map(|lease| parse(&lease.key, &lease.value)).collect()
+    leases.iter().filter_map(|lease| parse(&lease.key, &lease.value.unpack())).collect()
 }
 
 /// Adds the range of a newly configured second IP family to the default ServiceCIDR, from which Services get their

@@ -99,7 +99,7 @@ impl ObjectWriter<'_> {
         has_revision_precondition: bool,
     ) -> Result<WriteAttempt, Status> {
         let charges = self.quota_delta(&old.object.metadata.name, Some(&obj), Some(&old.tree)).await?;
-        codec::keep_stored_template(self.resource.def(), &mut obj, &old.object.bytes);
+        codec::keep_stored_template(self.resource.def(), &mut obj, &old.object.bytes.unpack());
         let allocations =
             allocator::Allocations::for_update(&self.server.storage, self.resource.def(), &obj, &old.tree);
         drop(old.tree);
@@ -159,7 +159,7 @@ impl ObjectWriter<'_> {
         match self.propose_change(&old.object, Mutation::Delete, Vec::new(), ops).await? {
             CommitOutcome::Applied { revision, .. } => {
                 let bytes = codec::with_revision(&encoded, revision);
-                let object = Object { metadata: Arc::new(encoded.metadata), revision, bytes };
+                let object = Object { metadata: Arc::new(encoded.metadata), revision, bytes: bytes.into() };
                 Ok(WriteAttempt::done(object, WriteOutcome::Deleted))
             }
             CommitOutcome::Conflict(current) => Ok(WriteAttempt::Conflict(current)),
@@ -242,7 +242,7 @@ impl ObjectWriter<'_> {
             Some(_) => codec::with_revision(&encoded, revision),
             None => crate::registry::encryption::without_revision_placeholder(&encoded.bytes),
         };
-        Object { metadata: Arc::new(encoded.metadata), revision, bytes }
+        Object { metadata: Arc::new(encoded.metadata), revision, bytes: bytes.into() }
     }
 }
 

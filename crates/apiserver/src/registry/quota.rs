@@ -216,7 +216,7 @@ impl QuotaDelta {
 /// Returns a counter's value.
 fn read_counter(view: &dyn View, key: &[u8]) -> i64 {
     let value = view.get(key);
-    value.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(0)
+    value.and_then(|kv| std::str::from_utf8(&kv.value.unpack()).ok()?.parse().ok()).unwrap_or(0)
 }
 
 /// Returns the operations on a quota's counters when the quota itself is written or deleted.

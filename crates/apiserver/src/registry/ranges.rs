@@ -105,7 +105,7 @@ pub(super) fn allocatable_ranges(
     let mut configured_range = configured.services.range(family);
     let mut allocatable = Vec::new();
     for entry in service_cidrs(kinds, view) {
-        let Ok(tree) = kybern_json::from_slice::<Value>(&entry.value) else { continue };
+        let Ok(tree) = kybern_json::from_slice::<Value>(&entry.value.unpack()) else { continue };
         let is_default = metadata::text(&tree, "name") == DEFAULT_SERVICE_CIDR;
         if is_default {
             configured_range = None;

@@ -173,7 +173,8 @@ impl AllocationRepairer<'_> {
     async fn emit_event(&self, service: &KeyValue, owner: &Owner<'_>, (reason, message): (&str, String)) {
         let (namespace, name) = (&owner.namespace, &owner.name);
         tracing::warn!(service = %format!("{namespace}/{name}"), "{message}");
-        let uid = kybern_json::from_slice::<Value>(&service.value).map(|s| tree::text(&s, "metadata.uid").to_owned());
+        let uid = kybern_json::from_slice::<Value>(&service.value.unpack())
+            .map(|s| tree::text(&s, "metadata.uid").to_owned());
         let now = super::metadata::format_time(self.server.clock.now());
         let event = json!({
             "apiVersion": "v1", "kind": "Event",
@@ -253,7 +254,7 @@ impl AllocationError {
 
 /// Decodes a stored Service, and returns it as an `Owner` together with the values it requests.
 fn owner_and_requests<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>, Vec<AllocationRequest>)> {
-    let tree: Value = kybern_json::from_slice(&entry.value).ok()?;
+    let tree: Value = kybern_json::from_slice(&entry.value.unpack()).ok()?;
     Some((Owner::of(&kind.def, &tree), kind.def.strategy.allocation_requests(&tree)))
 }
 
@@ -261,10 +262,11 @@ fn owner_and_requests<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>
 /// manages the address.
 fn owning_service(entry: &KeyValue) -> Option<[String; 2]> {
     if entry.key.starts_with(NODE_PORTS_PREFIX.as_bytes()) {
-        let (namespace, name) = std::str::from_utf8(&entry.value).ok()?.split_once('/')?;
+        let value = entry.value.unpack();
+        let (namespace, name) = std::str::from_utf8(&value).ok()?.split_once('/')?;
         return Some([namespace.to_owned(), name.to_owned()]);
     }
-    let address: Value = kybern_json::from_slice(&entry.value).ok()?;
+    let address: Value = kybern_json::from_slice(&entry.value.unpack()).ok()?;
     if address.pointer("/metadata/labels")?.get(MANAGED_BY_LABEL)? != IP_ALLOCATOR {
         return None;
     }

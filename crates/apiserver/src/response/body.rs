@@ -169,7 +169,7 @@ impl ListBody {
         let commas = items.len().saturating_sub(1);
         let total_bytes = header.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
         let write = |o: &Object, out: &mut Vec<u8>| {
-            out.extend_from_slice(&o.bytes);
+            o.bytes.append_to(out);
             Ok(ItemCost::Copy)
         };
         Self { remaining_bytes: Some(total_bytes as u64), ..Self::with_encoder(header, items, Box::new(write)) }
@@ -250,7 +250,7 @@ impl ListBody {
 /// caches, and the CPU can wait for many of them at once only if nothing else happens between the reads.
 fn prefetch(object: &Object) {
     std::hint::black_box((
-        object.bytes.first().copied(),
+        object.bytes.own_memory().first().copied(),
         object.bytes.is_unique(),
         object.metadata.table_row.is_filled(),
     ));
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn a_list_yields_only_after_chunks_with_encoded_items() {
         let write = |o: &Object, out: &mut Vec<u8>| {
-            out.extend_from_slice(&o.bytes);
+            o.bytes.append_to(out);
             Ok(if o.revision == 2 { ItemCost::Encode } else { ItemCost::Copy })
         };
         let items = [1, 2, 1, 1].map(|revision| Object { revision, ..object(CHUNK_SIZE) });

@@ -110,7 +110,7 @@ fn items_json(
         return items.iter().map(|o| partial::render(o, version)).collect();
     }
     if resource.is_stored_form() {
-        return Ok(items.iter().map(|o| o.bytes.clone()).collect());
+        return Ok(items.iter().map(|o| o.bytes.to_bytes()).collect());
     }
     items.iter().map(|o| codec::render(resource.def(), resource.served(), o)).collect()
 }

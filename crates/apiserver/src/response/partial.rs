@@ -35,26 +35,26 @@ pub fn render(object: &Object, version: MetaVersion) -> Result<Bytes, Status> {
 /// # Errors
 /// 500 when the stored bytes are not JSON.
 pub fn write(object: &Object, version: MetaVersion, out: &mut Vec<u8>) -> Result<(), Status> {
-    write_with_length(object, metadata(object)?.len(), version, out);
+    write_with_length(object, metadata_length(object)?, version, out);
     Ok(())
 }
 
 /// Appends the object as PartialObjectMetadata. `length` is the size of its metadata's JSON, in bytes.
 pub fn write_with_length(object: &Object, length: usize, version: MetaVersion, out: &mut Vec<u8>) {
     out.extend_from_slice(json_prefix(version).as_bytes());
-    out.extend_from_slice(metadata_bytes(object).get(..length).unwrap_or_default());
+    out.extend_from_slice(metadata_bytes(&object.bytes.unpack()).get(..length).unwrap_or_default());
     out.push(b'}');
 }
 
-/// Returns the JSON of the object's metadata.
+/// Returns the length of the JSON of the object's metadata.
 ///
 /// # Errors
 /// 500 when the stored bytes are not JSON.
-pub fn metadata(object: &Object) -> Result<&str, Status> {
-    codec::first_value(metadata_bytes(object))
+pub fn metadata_length(object: &Object) -> Result<usize, Status> {
+    codec::first_value(metadata_bytes(&object.bytes.unpack())).map(str::len)
 }
 
 /// Returns the object's bytes, starting at its metadata value. Every stored object begins with its metadata.
-fn metadata_bytes(object: &Object) -> &[u8] {
-    object.bytes.strip_prefix(br#"{"metadata":"#).unwrap_or_default()
+fn metadata_bytes(json: &[u8]) -> &[u8] {
+    json.strip_prefix(br#"{"metadata":"#).unwrap_or_default()
 }

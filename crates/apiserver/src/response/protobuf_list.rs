@@ -163,7 +163,7 @@ mod tests {
             if counter.fetch_add(1, Ordering::Relaxed) >= max_calls {
                 return Err(Status::internal("too many calls"));
             }
-            message().items(&items.iter().map(|o| o.bytes.clone()).collect::<Vec<_>>())
+            message().items(&items.iter().map(|o| o.bytes.to_bytes()).collect::<Vec<_>>())
         });
         (encode, calls)
     }
@@ -175,7 +175,7 @@ mod tests {
 
     /// Encodes the same list as `render_list`, but as a single document.
     fn whole_message(count: usize) -> Vec<u8> {
-        let items: Vec<_> = config_maps(count, 100).iter().map(|o| o.bytes.to_vec()).collect();
+        let items: Vec<_> = config_maps(count, 100).iter().map(|o| o.bytes.unpack().to_vec()).collect();
         let items = String::from_utf8(items.join(&b',')).expect("JSON");
         let header = r#""kind":"ConfigMapList","apiVersion":"v1","metadata":{"resourceVersion":"7"}"#;
         let json = format!(r#"{{{header},"items":[{items}]}}"#);

@@ -88,7 +88,7 @@ impl TableWriter {
         let def = self.resource.def();
         let tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
         let cells = EncodedCells::new(&def.strategy.cells(def, &tree, &object.metadata));
-        Ok(TableRow { cells, metadata_len: partial::metadata(object)?.len() })
+        Ok(TableRow { cells, metadata_len: partial::metadata_length(object)? })
     }
 }
 

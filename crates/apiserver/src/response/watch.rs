@@ -118,7 +118,8 @@ impl WatchEncoder {
                 // Fast path: copy the `kind` and `apiVersion` prefix and the stored bytes into the frame without
                 // re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
-                let after_opening_brace = object.bytes.get(1..).unwrap_or_default();
+                let json = object.bytes.unpack();
+                let after_opening_brace = json.get(1..).unwrap_or_default();
                 return self.encode_frame(event_type.as_str(), &[prefix, after_opening_brace]);
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
@@ -148,7 +149,7 @@ impl WatchEncoder {
                 // A table has no place for annotations, so its one row stands for an object that has only metadata.
                 let encoded = codec::encode(def, &json!({"metadata": metadata}));
                 let bytes = codec::with_revision(&encoded, revision);
-                let object = Object { metadata: encoded.metadata.into(), revision, bytes };
+                let object = Object { metadata: encoded.metadata.into(), revision, bytes: bytes.into() };
                 return self.encode_frame("BOOKMARK", &[&self.table(include, &object)?]);
             }
         };

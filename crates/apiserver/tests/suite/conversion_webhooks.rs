@@ -214,7 +214,7 @@ impl Fixture {
     /// Returns an object as it is stored.
     fn stored(&self, name: &str) -> Value {
         let entry = self.server.store.get(format!("/registry/example.com/backends/default/{name}").as_bytes());
-        kybern_json::from_slice(&entry.expect("a stored object").value).expect("JSON")
+        kybern_json::from_slice(&entry.expect("a stored object").value.unpack()).expect("JSON")
     }
 
     async fn shut_down(self) {

@@ -163,7 +163,7 @@ async fn a_version_has_only_its_own_selectable_fields_and_the_stored_defaults() 
 async fn change_stored_text(server: &TestServer, key: &str, replacements: &[(&str, &str)]) {
     let stored = server.store.get(key.as_bytes()).expect(key);
     let revision = format!(r#""resourceVersion":"{}""#, stored.mod_revision);
-    let mut text = String::from_utf8_lossy(&stored.value).replacen(&revision, r#""resourceVersion":"""#, 1);
+    let mut text = String::from_utf8_lossy(&stored.value.unpack()).replacen(&revision, r#""resourceVersion":"""#, 1);
     for (from, to) in replacements {
         assert!(text.contains(from), "{text}");
         text = text.replace(from, to);

@@ -272,7 +272,7 @@ async fn secrets_are_encrypted_in_the_store_and_decrypted_for_readers() {
     let created = server.call("POST", secrets, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
     assert_eq!(created.json()["data"]["key"], "aGVsbG8=", "{}", created.text());
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
-    assert!(!stored.value.windows(8).any(|w| w == b"aGVsbG8="), "no plain text in the store");
+    assert!(!stored.value.unpack().windows(8).any(|w| w == b"aGVsbG8="), "no plain text in the store");
     let list = server.call("GET", secrets, &no_body()).await.json();
     assert_eq!(list["items"][0]["data"]["key"], "aGVsbG8=");
     assert_eq!(list["items"][0]["metadata"]["resourceVersion"], stored.mod_revision.to_string());
@@ -314,7 +314,10 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     assert_eq!(write_and_get_revision().await, second_revision, "the secret is re-encrypted only once");
     *encryptor.0.lock() = rotated_ring.without_old_keys();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
-    assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");
+    assert!(
+        encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value.unpack()).is_ok(),
+        "the old key is not needed"
+    );
 }
 
 #[tokio::test]

@@ -128,7 +128,7 @@ async fn a_pod_that_was_stored_without_its_pod_level_hugepage_limit_can_be_updat
 
     // Add pod-level resources as an older release stored them. The store inserts the new revision.
     let entry = server.store.get(key.as_bytes()).expect("the pod is stored");
-    let mut text = String::from_utf8(entry.value.to_vec()).expect("JSON text");
+    let mut text = String::from_utf8(entry.value.unpack().to_vec()).expect("JSON text");
     let offset = entry.revision_offset.expect("the offset of the revision") as usize;
     text.replace_range(offset..offset + entry.mod_revision.to_string().len(), "");
     let resources = json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1", "memory": "1Gi"}});

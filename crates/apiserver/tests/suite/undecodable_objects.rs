@@ -49,7 +49,7 @@ async fn start() -> (TestServer, Arc<TestEncryptor>) {
 /// Writes the Secret `a` again, as another server would with a key that this server does not have.
 async fn write_with_missing_key(server: &TestServer, encryptor: &TestEncryptor) {
     encryptor.is_key_missing.store(true, Ordering::SeqCst);
-    let value = server.store.get(STORAGE_KEY.as_bytes()).expect("it is stored").value;
+    let value = server.store.get(STORAGE_KEY.as_bytes()).expect("it is stored").value.to_bytes();
     let put = Op::Put { key: STORAGE_KEY.into(), value, revision_offset: None, lease: 0, ttl: None };
     server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
 }

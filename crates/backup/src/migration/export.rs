@@ -83,9 +83,9 @@ impl Exporter {
     fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {
-            self.filter.add_service(&kybern_json::from_slice(&row.value)?);
+            self.filter.add_service(&kybern_json::from_slice(&row.value.unpack())?);
         } else if (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL)
-            && let Some(kind) = custom_kind(&row.value)?
+            && let Some(kind) = custom_kind(&row.value.unpack())?
         {
             let name = resource_name(&kind.storage.def.group, &kind.storage.def.plural);
             self.custom_resources.insert(name, kind.storage);
@@ -101,7 +101,8 @@ impl Exporter {
         let (def, api_version) = match (kinds::find(group, plural), custom_format) {
             (Some(def), _) => (def, def.api_version(def.stored_version())),
             (None, Some(format)) => {
-                let version = stored_version::api_version(&row.value).unwrap_or(&format.implicit_api_version);
+                let json = row.value.unpack();
+                let version = stored_version::api_version(&json).unwrap_or(&format.implicit_api_version);
                 (&*format.def, version.to_owned())
             }
             (None, None) => {

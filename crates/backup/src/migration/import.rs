@@ -327,7 +327,7 @@ fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Opt
     };
     Ok(KeyValue {
         key,
-        value,
+        value: value.into(),
         create_revision: u64::try_from(kv.create_revision)?,
         mod_revision,
         version: u64::try_from(kv.version)?,

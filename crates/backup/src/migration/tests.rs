@@ -144,7 +144,7 @@ async fn exported_objects_are_the_same_after_an_import() {
     }
     assert_eq!(get(&new_server, "/api/v1/nodes", "node-1").await["code"], 404);
     let widget = store.get(b"/registry/example.org/widgets/default/w").unwrap();
-    let widget: Value = kybern_json::from_slice(&widget.value).unwrap();
+    let widget: Value = kybern_json::from_slice(&widget.value.unpack()).unwrap();
     assert_eq!((&widget["metadata"]["uid"], &widget["spec"]["size"]), (&json!("1"), &json!(3)));
 
     // The address of a Service stays allocated.
@@ -242,18 +242,19 @@ async fn kubernetes_cluster_is_imported() {
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
     let stored = |key: &str| store.get(key.as_bytes()).unwrap();
     let secret = stored("/registry/core/secrets/default/a");
-    let secret: Value = kybern_json::from_slice(&keys.sealing.open(&secret.value, &secret.key).unwrap()).unwrap();
+    let secret: Value =
+        kybern_json::from_slice(&keys.sealing.open(&secret.value.unpack(), &secret.key).unwrap()).unwrap();
     assert_eq!(secret["data"]["password"], "eHl6enk=");
     let stored_api_version = |name: &str| {
         let widget = stored(&format!("/registry/example.org/widgets/default/{name}"));
-        kybern_json::from_slice::<Value>(&widget.value).unwrap()["apiVersion"].clone()
+        kybern_json::from_slice::<Value>(&widget.value.unpack()).unwrap()["apiVersion"].clone()
     };
     assert_eq!(
         (stored_api_version("v1"), stored_api_version("v2")),
         (Value::Null, json!("example.org/v2")),
         "the first version is implied"
     );
-    let definition: Value = kybern_json::from_slice(&stored(WIDGET_CRD_KEY).value).unwrap();
+    let definition: Value = kybern_json::from_slice(&stored(WIDGET_CRD_KEY).value.unpack()).unwrap();
     assert_eq!(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["type"], "object");
     store.shutdown().await;
 }

@@ -64,9 +64,9 @@ pub fn storage_resource<'a>(group: &'a str, plural: &'a str) -> (&'a str, &'a st
 /// Fails if it cannot be decrypted or parsed.
 pub fn decode(row: &KeyValue, def: Option<&KindDef>, keys: &ClusterKeys) -> Result<Value> {
     if def.is_none_or(|def| !def.encrypted) {
-        return Ok(kybern_json::from_slice(&row.value)?);
+        return Ok(kybern_json::from_slice(&row.value.unpack())?);
     }
-    let mut object: Value = kybern_json::from_slice(&keys.sealing.open(&row.value, &row.key)?)?;
+    let mut object: Value = kybern_json::from_slice(&keys.sealing.open(&row.value.unpack(), &row.key)?)?;
     // An encrypted object does not contain its revision.
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert("resourceVersion".into(), row.mod_revision.to_string().into());
@@ -139,10 +139,11 @@ fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> R
 /// Decodes a custom object and adds `apiVersion` and `kind`, which are not stored with it.
 fn custom_object(row: &KeyValue, crd: &KeyValue) -> Result<Value> {
     let custom_resource =
-        custom_kind(&crd.value)?.context("the definition of this custom resource was not accepted")?;
+        custom_kind(&crd.value.unpack())?.context("the definition of this custom resource was not accepted")?;
     let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
-    let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.implicit_api_version);
-    let mut object: Value = kybern_json::from_slice(&row.value)?;
+    let json = row.value.unpack();
+    let version = stored_version::api_version(&json).unwrap_or(&custom_resource.storage.implicit_api_version);
+    let mut object: Value = kybern_json::from_slice(&row.value.unpack())?;
     object["apiVersion"] = version.into();
     object["kind"] = kind.into();
     Ok(object)

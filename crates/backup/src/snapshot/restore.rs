@@ -180,7 +180,7 @@ pub fn revision_bump(created: Timestamp, now: Timestamp) -> u64 {
 /// Sets `timeAdded` to `now` on a node's taints. A node that was unreachable at the time of the snapshot may have
 /// recovered since, and its pods would otherwise be evicted before it can report its status.
 fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
-    let Ok(mut node) = kybern_json::from_slice::<Value>(&row.value) else { return row };
+    let Ok(mut node) = kybern_json::from_slice::<Value>(&row.value.unpack()) else { return row };
     let mut is_changed = false;
     tree::for_each(&mut node, "spec.taints", |taint| {
         if let Some(time_added) = taint.get_mut("timeAdded") {
@@ -193,7 +193,7 @@ fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     }
     if let Some(def) = kinds::by_kind("", "Node") {
         let encoded = codec::encode(def, &node);
-        row.value = codec::with_revision(&encoded, row.mod_revision);
+        row.value = codec::with_revision(&encoded, row.mod_revision).into();
         row.revision_offset = Some(encoded.revision_offset);
     }
     row

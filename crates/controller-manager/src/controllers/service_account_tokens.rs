@@ -57,7 +57,8 @@ fn token_secret_keys(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns the type of a Secret if it is a token Secret. Its data can be large, so it is not decoded.
 fn token_type(item: &Item) -> Vec<SmolStr> {
-    let json = std::str::from_utf8(&item.object.bytes).unwrap_or_default();
+    let bytes = item.object.bytes.unpack();
+    let json = std::str::from_utf8(&bytes).unwrap_or_default();
     let secret_type = members(json).find(|member| member.name == "type").map(|member| member.value.trim_matches('"'));
     secret_type.filter(|name| *name == SERVICE_ACCOUNT_TOKEN_TYPE).map(SmolStr::new).into_iter().collect()
 }

@@ -40,7 +40,7 @@ fn plural_and_group(definition: &Item) -> (&str, &str) {
 /// decoding them, and finding too many does no harm.
 fn affected_policies(delta: &Delta, view: &View) -> Vec<Key> {
     let Some((_, group)) = delta.latest().map(plural_and_group) else { return Vec::new() };
-    let mentions_group = |policy: &Item| String::from_utf8_lossy(&policy.object.bytes).contains(group);
+    let mentions_group = |policy: &Item| String::from_utf8_lossy(&policy.object.bytes.unpack()).contains(group);
     view.matching_keys::<ValidatingAdmissionPolicy>("", &mentions_group)
 }
 
@@ -57,7 +57,7 @@ fn custom_kinds(view: &View, policy: &Value) -> Vec<Arc<KindDef>> {
     let definitions = view.of::<CustomResourceDefinition>().iter().filter(is_named);
     // The API server does not serve a definition that cannot be decoded either.
     definitions
-        .filter_map(|definition| custom_kind(&definition.object.bytes).ok()?)
+        .filter_map(|definition| custom_kind(&definition.object.bytes.unpack()).ok()?)
         .flat_map(|kind| kind.defs)
         .collect()
 }

@@ -197,7 +197,7 @@ impl PodView {
     /// needs, and skips over large ones such as containers and managed fields.
     fn read(object: &Object) -> Option<Self> {
         let Self { mut metadata, mut spec, mut status } = Self::default();
-        for (parent, member) in nested_members(std::str::from_utf8(&object.bytes).ok()?) {
+        for (parent, member) in nested_members(std::str::from_utf8(&object.bytes.unpack()).ok()?) {
             let json = member.value;
             match (&*parent, &*member.name) {
                 ("metadata", "annotations") => metadata.annotations = Some(read_pod_annotations(json)?),

@@ -105,7 +105,7 @@ impl DeadlineIndex {
 
 /// Returns the time to live with which a lease was granted, in seconds.
 pub(crate) fn granted_ttl(lease: &KeyValue) -> Option<i64> {
-    std::str::from_utf8(&lease.value).ok()?.parse().ok()
+    std::str::from_utf8(&lease.value.unpack()).ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ impl Planner<'_> {
             let old = old.as_ref().ok_or(error::KEY_NOT_FOUND)?;
             self.guards.push(Guard::Revision(key.clone(), old.mod_revision));
             if request.ignore_value {
-                value = old.value.clone();
+                value = old.value.to_bytes();
             }
             if request.ignore_lease {
                 lease = old.lease;

@@ -140,7 +140,7 @@ impl ObjectEncoder for TestObjects {
 
     fn value(&self, entry: &KeyValue) -> Result<Bytes, String> {
         self.threads.lock().push(std::thread::current().id());
-        Ok(Bytes::from([&b"k8s\0"[..], &entry.value[..]].concat()))
+        Ok(Bytes::from([&b"k8s\0"[..], &entry.value.unpack()].concat()))
     }
 }
 

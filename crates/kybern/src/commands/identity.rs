@@ -258,7 +258,7 @@ pub(super) fn list_selected(
     selection: &Selection,
 ) -> Result<Vec<Value>> {
     let response = with_client(kubeconfig, async |api| Ok(api.list(resource, selection).await?))?;
-    response.items.iter().map(|object| Ok(kybern_json::from_slice(&object.bytes)?)).collect()
+    response.items.iter().map(|object| Ok(kybern_json::from_slice(&object.bytes.unpack())?)).collect()
 }
 
 /// Tries to list Secrets without credentials, and returns the HTTP status.

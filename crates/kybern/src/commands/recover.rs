@@ -142,7 +142,7 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
     let keys = Keys::new("coordination.k8s.io", "leases", namespaced);
     let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), no_limit);
     let renew_times = leases.iter().filter_map(|row| {
-        let lease: Value = kybern_json::from_slice(&row.value).ok()?;
+        let lease: Value = kybern_json::from_slice(&row.value.unpack()).ok()?;
         time::parse(lease["spec"]["renewTime"].as_str()?)
     });
     // Ignore times in the future, which come from a node with a wrong clock.

@@ -91,7 +91,7 @@ fn trim(object: Object, trim_fields: TrimFn) -> Object {
     let Ok(json) = kybern_json::to_vec(&document) else { return object };
     let metadata = Arc::new(trim_metadata(&object.metadata));
     // Copy the JSON, so that the cache does not hold on to the vector's spare capacity.
-    Object { metadata, revision: object.revision, bytes: Bytes::copy_from_slice(&json) }
+    Object { metadata, revision: object.revision, bytes: Bytes::copy_from_slice(&json).into() }
 }
 
 /// Keeps only the name, the namespace, and the labels that affect routing.
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(object.tree().unwrap(), json!({"metadata": {"name": "web", "namespace": "d"}, "spec": spec}));
         assert_eq!(*object.metadata, ObjectMeta { name: "web".into(), namespace: "d".into(), ..ObjectMeta::default() });
         assert_eq!(object.revision, 7);
-        assert!(object.bytes.starts_with(b"{\"metadata\":{"));
+        assert!(object.bytes.unpack().starts_with(b"{\"metadata\":{"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn encode_pod_list(pods: &[Object]) -> Result<Vec<u8>> {
         }
         match mirrored_uid(pod) {
             Some(uid) => list.extend_from_slice(static_pod(pod, uid)?.to_string().as_bytes()),
-            None => list.extend_from_slice(&pod.bytes),
+            None => list.extend_from_slice(&pod.bytes.unpack()),
         }
     }
     list.extend_from_slice(b"]}");

@@ -180,7 +180,7 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
         annotations: BTreeMap<String, String>,
     }
     // Few pods are mirror pods, so search for the annotation before parsing.
-    if !pod.bytes.windows(MIRROR_ANNOTATION.len()).any(|w| w == MIRROR_ANNOTATION.as_bytes()) {
+    if !pod.bytes.unpack().windows(MIRROR_ANNOTATION.len()).any(|w| w == MIRROR_ANNOTATION.as_bytes()) {
         return None;
     }
     let PartialPod { mut metadata } = pod.deserialize().ok()?;

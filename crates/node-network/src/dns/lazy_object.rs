@@ -15,7 +15,7 @@ pub(super) struct LazyObject<T> {
 
 impl<T: DeserializeOwned> LazyObject<T> {
     pub(super) fn new(object: &Object) -> Self {
-        Self { json: object.bytes.clone(), decoded: OnceLock::new() }
+        Self { json: object.bytes.to_bytes(), decoded: OnceLock::new() }
     }
 
     /// Returns the decoded object, or None if it is malformed.

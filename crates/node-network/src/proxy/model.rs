@@ -144,7 +144,7 @@ impl Model {
         }
         // An equivalent object is replaced too, so that the memory of the old one is released.
         match new {
-            Some(_) => self.services.insert(key.as_str().into(), object.bytes.clone()),
+            Some(_) => self.services.insert(key.as_str().into(), object.bytes.to_bytes()),
             None => self.services.remove(key.as_str()),
         };
         Ok(())
@@ -162,7 +162,7 @@ impl Model {
         }
         // Decode the slice once now, so that a malformed one is reported to the caller.
         object.deserialize::<EndpointSlice>()?;
-        self.changed_keys.extend(self.slices.insert(&object.metadata, object.bytes.clone()));
+        self.changed_keys.extend(self.slices.insert(&object.metadata, object.bytes.to_bytes()));
         Ok(())
     }
 

@@ -78,7 +78,8 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
     let increment = Op::Add { key: Bytes::from_static(MEMBER_COUNTER_KEY), delta: 1, max: i64::MAX };
     match propose(context, Txn { ops: vec![increment], ..Txn::default() }).await? {
         crate::model::TxnOutcome::Applied { changed, .. } => {
-            let count = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
+            let count =
+                changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.unpack().into()).ok());
             let count = count.and_then(|text| text.parse::<u64>().ok());
             count.map(|n| FIRST_MEMBER + n).ok_or_else(|| Error::UnknownOutcome("the member counter is damaged".into()))
         }

@@ -238,7 +238,7 @@ fn value_row_length(kv: &KeyValue) -> usize {
 
 pub(crate) fn append_value_row(row: &mut Vec<u8>, kv: &KeyValue) {
     append_record(row, &ValueHeader::from(kv));
-    row.extend_from_slice(&kv.value);
+    kv.value.append_to(row);
 }
 
 pub(crate) fn encode_value(kv: &KeyValue) -> Bytes {
@@ -253,7 +253,7 @@ pub(crate) fn decode_value(key: &[u8], row: &[u8]) -> Result<KeyValue, CorruptRo
     let (header, value) = postcard::take_from_bytes::<ValueHeader>(row).map_err(|_| CorruptRow("state"))?;
     Ok(KeyValue {
         key: Bytes::copy_from_slice(key),
-        value: Bytes::copy_from_slice(value),
+        value: Bytes::copy_from_slice(value).into(),
         create_revision: header.create_revision,
         mod_revision: header.mod_revision,
         version: header.version,

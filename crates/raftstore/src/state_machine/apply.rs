@@ -28,8 +28,7 @@ pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<T
         return (Ok(guard_failed_outcome(state, index, txn.guards[index].key())), None);
     }
     let (staged, positions) = (Vec::new(), BTreeMap::new());
-    let mut staged_txn =
-        StagedTxn { map: &state.map, revision: state.revision + 1, modified: false, staged, positions };
+    let mut staged_txn = StagedTxn { state, revision: state.revision + 1, modified: false, staged, positions };
     let mut changed = Vec::with_capacity(txn.ops.len());
     let mut previous = Vec::with_capacity(txn.ops.len());
     for (index, op) in txn.ops.iter().enumerate() {
@@ -86,7 +85,7 @@ fn guard_holds(map: &OrdMap<Bytes, Arc<KeyValue>>, guard: &Guard) -> bool {
 /// Returns a counter's value, or 0 if the counter is absent. Returns `None` if the value is not a number, which makes
 /// every guard and addition on that counter fail.
 fn counter_value(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
-    kv.map_or(Some(0), |kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
+    kv.map_or(Some(0), |kv| std::str::from_utf8(&kv.value.unpack()).ok()?.parse().ok())
 }
 
 /// A counter operation exceeded its maximum.
@@ -107,7 +106,7 @@ const MAX_LINEAR_SEARCH: usize = 16;
 
 /// A transaction's staged changes.
 struct StagedTxn<'a> {
-    map: &'a OrdMap<Bytes, Arc<KeyValue>>,
+    state: &'a State,
     revision: Revision,
     modified: bool,
     staged: Vec<StagedChange>,
@@ -131,7 +130,7 @@ impl StagedTxn<'_> {
     fn current(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
         match self.position(key) {
             Some(position) => self.staged[position].after.as_ref(),
-            None => self.map.get(key),
+            None => self.state.map.get(key),
         }
     }
 
@@ -186,7 +185,7 @@ impl StagedTxn<'_> {
     fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, options: PutOptions) -> Arc<KeyValue> {
         Arc::new(KeyValue {
             key: before.map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone()),
-            value,
+            value: self.state.packer.pack(key, value),
             create_revision: before.map_or(self.revision, |kv| kv.create_revision),
             mod_revision: self.revision,
             version: before.map_or(1, |kv| kv.version + 1),

@@ -11,8 +11,6 @@ use crate::disk::column_families::{
 };
 use crate::disk::{Database, RowChange};
 use crate::model::{Event, KeyValue, Revision};
-use bytes::Bytes;
-use imbl::OrdMap;
 use openraft::{EntryPayload, LogIdOptionExt};
 use rocksdb::{DB, Direction, IteratorMode};
 use std::io;
@@ -42,7 +40,7 @@ pub(crate) fn load_state(db: &DB) -> io::Result<(State, AppliedRecord)> {
     let row = db.get(meta::APPLIED).map_err(io::Error::other)?;
     let mut applied: AppliedRecord = row.map(|row| decode(&row, "meta")).transpose()?.unwrap_or_default();
     applied.revision = applied.revision.max(FIRST_REVISION);
-    let state = State { revision: applied.revision, map: load_map(db, applied.generation)? };
+    let state = State { revision: applied.revision, ..load_keys(db, applied.generation)? };
     Ok((state, applied))
 }
 
@@ -83,16 +81,15 @@ fn has_unfinished_install(disk: &Database, generation: u32) -> io::Result<bool> 
     rows.next().transpose().map(|row| row.is_some()).map_err(io::Error::other)
 }
 
-fn load_map(db: &DB, generation: u32) -> io::Result<OrdMap<Bytes, Arc<KeyValue>>> {
+fn load_keys(db: &DB, generation: u32) -> io::Result<State> {
     let from = state_key(generation, b"");
-    let mut map = OrdMap::new();
+    let mut state = State::default();
     for row in db.iterator_cf(Family::State.handle(db)?, IteratorMode::From(&from, Direction::Forward)) {
         let (key, value) = row.map_err(io::Error::other)?;
         let Some(key) = key.strip_prefix(&generation.to_be_bytes()[..]) else { break };
-        let kv = decode_value(key, &value)?;
-        map.insert(kv.key.clone(), Arc::new(kv));
+        state.insert_loaded(decode_value(key, &value)?);
     }
-    Ok(map)
+    Ok(state)
 }
 
 /// Rebuilds the recent commits by undoing revisions one by one, starting from the current state. Only an event's

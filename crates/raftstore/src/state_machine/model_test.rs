@@ -113,8 +113,8 @@ proptest! {
                     prop_assert_eq!(state.revision, before.revision + u64::from(changed));
                     prop_assert_eq!(commit.is_some(), changed);
                     let actual: Model = state.map.values().map(|kv| {
-                        let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-                        (text(&kv.key), (text(&kv.value), kv.create_revision, kv.mod_revision, kv.version))
+                        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+                        (text(&kv.key), (text(&kv.value.unpack()), kv.create_revision, kv.mod_revision, kv.version))
                     }).collect();
                     prop_assert_eq!(&actual, &model);
                 }

@@ -4,7 +4,6 @@ use super::state::State;
 use crate::disk::column_families::{CorruptRow, decode_value, encode_value};
 use crate::model::{KeyValue, Revision};
 use bytes::{BufMut, Bytes, BytesMut};
-use std::sync::Arc;
 
 /// A chunk ends as soon as it reaches this many bytes. A row is never split, so a chunk can be larger.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -55,8 +54,7 @@ impl SnapshotAssembler {
     /// Adds the rows of a chunk.
     pub(crate) fn add(&mut self, chunk: &[u8]) -> Result<(), CorruptRow> {
         for kv in chunk_rows(chunk) {
-            let kv = kv?;
-            self.0.map.insert(kv.key.clone(), Arc::new(kv));
+            self.0.insert_loaded(kv?);
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use crate::model::{Event, KeyValue, Revision};
 use crate::store::View;
 use bytes::Bytes;
 use imbl::OrdMap;
+use kybern_packed::Packer;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -17,15 +18,23 @@ pub(crate) struct State {
     pub(crate) revision: Revision,
     /// All keys. Their values are shared with events and responses.
     pub(crate) map: OrdMap<Bytes, Arc<KeyValue>>,
+    /// Packs new values. Members may pack a value differently, which no reader can tell.
+    pub(crate) packer: Arc<Packer>,
 }
 
 impl Default for State {
     fn default() -> Self {
-        Self { revision: FIRST_REVISION, map: OrdMap::new() }
+        Self { revision: FIRST_REVISION, map: OrdMap::new(), packer: Arc::default() }
     }
 }
 
 impl State {
+    /// Adds a key that was read from the disk or from a snapshot.
+    pub(crate) fn insert_loaded(&mut self, mut kv: KeyValue) {
+        kv.value = self.packer.pack(&kv.key, kv.value.to_bytes());
+        self.map.insert(kv.key.clone(), Arc::new(kv));
+    }
+
     /// Sets a key to `value`, or removes the key if `value` is `None`. Used both to apply an event and to undo it.
     pub(crate) fn set(&mut self, key: &Bytes, value: Option<Arc<KeyValue>>) {
         match value {
@@ -67,7 +76,7 @@ impl State {
                 hash.update(&number.to_be_bytes());
             }
             hash.update(&kv.key);
-            hash.update(&kv.value);
+            hash.update(&kv.value.unpack());
         }
         hash.finalize()
     }

@@ -54,7 +54,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
             (&original.key, original.mod_revision + REVISION_BUMP, original.version)
         );
         if copy.key == "stamped" {
-            assert_eq!((copy.value.as_ref(), copy.ttl), (format!("<{}>", copy.mod_revision).as_bytes(), 3_600));
+            assert_eq!((&*copy.value.unpack(), copy.ttl), (format!("<{}>", copy.mod_revision).as_bytes(), 3_600));
         } else {
             assert_eq!(copy.value, original.value);
         }

@@ -323,7 +323,7 @@ pub async fn next_item(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
 /// Collects a watch's events up to revision `until`, each as `(revision, key, value)`. For a deletion, the value is
 /// "-".
 pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(Revision, String, String)> {
-    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let mut received = Vec::new();
     loop {
         let last_revision = match next_item(watch).await.unwrap() {
@@ -331,7 +331,7 @@ pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(R
             WatchItem::Events(revision, events) => {
                 for event in events.iter() {
                     assert_eq!(event.revision, revision);
-                    let value = event.current.as_ref().map_or("-".to_owned(), |kv| text(&kv.value));
+                    let value = event.current.as_ref().map_or("-".to_owned(), |kv| text(&kv.value.unpack()));
                     received.push((revision, text(&event.key), value));
                 }
                 revision

@@ -91,7 +91,7 @@ async fn compare_and_swap_loses_no_update(fixture: TestStores) {
                 loop {
                     store.read_barrier().await.unwrap();
                     let kv = store.get(b"n").unwrap();
-                    let n: usize = std::str::from_utf8(&kv.value).unwrap().parse().unwrap();
+                    let n: usize = std::str::from_utf8(&kv.value.unpack()).unwrap().parse().unwrap();
                     let guard = Guard::Revision("n".into(), kv.mod_revision);
                     let txn = guarded_txn(vec![guard], vec![put_op("n", &(n + 1).to_string())]);
                     if matches!(store.txn(txn).await.unwrap(), TxnOutcome::Applied { .. }) {
@@ -129,7 +129,8 @@ async fn views_never_move_backwards(fixture: TestStores) {
     let (mut last_revision, mut last_value) = (0, 0);
     while !writer_task.is_finished() {
         let view = store.view();
-        let value = view.get(b"k").map_or(0, |kv| String::from_utf8(kv.value.to_vec()).unwrap().parse().unwrap());
+        let value =
+            view.get(b"k").map_or(0, |kv| String::from_utf8(kv.value.unpack().to_vec()).unwrap().parse().unwrap());
         assert!(view.revision() >= last_revision && value >= last_value);
         (last_revision, last_value) = (view.revision(), value);
         tokio::task::yield_now().await;

@@ -12,5 +12,6 @@ mod disks;
 mod guarantees;
 mod members;
 mod membership;
+mod packing;
 mod recovery;
 mod witness;

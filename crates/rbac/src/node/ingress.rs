@@ -31,7 +31,7 @@ pub(super) fn references_tls_secret(node: &str, namespace: &str, name: &str, obj
     let mut referencing_ingresses = objects
         .list(GROUP, "ingresses", Some(namespace))
         .into_iter()
-        .filter(|object| memmem::find(&object.bytes, needle.as_bytes()).is_some())
+        .filter(|object| memmem::find(&object.bytes.unpack(), needle.as_bytes()).is_some())
         .filter_map(|object| decode(&object))
         .filter(|ingress| ingress.secrets().any(|secret| secret == name))
         .peekable();

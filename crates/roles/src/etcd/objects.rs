@@ -49,7 +49,7 @@ impl StoredObjects {
         if let Some((_, type_meta)) = cached().filter(|(revision, _)| *revision == definition.revision) {
             return Some(type_meta);
         }
-        let format = custom_kind(&definition.bytes).ok()??.storage;
+        let format = custom_kind(&definition.bytes.unpack()).ok()??.storage;
         let type_meta = CustomTypeMeta {
             kind: format.def.kind.to_string(),
             implicit_api_version: format.implicit_api_version.clone(),
@@ -82,17 +82,18 @@ impl ObjectEncoder for StoredObjects {
             Some(def) => {
                 let api_version = def.api_version(def.stored_version());
                 if def.encrypted {
-                    let plain = self.encryptor.decrypt(&entry.key, &entry.value)?;
+                    let plain = self.encryptor.decrypt(&entry.key, &entry.value.unpack())?;
                     codec::etcd_value(&api_version, &def.kind, &plain)
                 } else {
-                    codec::etcd_value(&api_version, &def.kind, &entry.value)
+                    codec::etcd_value(&api_version, &def.kind, &entry.value.unpack())
                 }
             }
             None => {
                 let type_meta =
                     self.custom_type_meta(group, plural).ok_or("its CustomResourceDefinition is missing")?;
-                let version = api_version(&entry.value).unwrap_or(&type_meta.implicit_api_version);
-                codec::etcd_value(version, &type_meta.kind, &entry.value)
+                let json = entry.value.unpack();
+                let version = api_version(&json).unwrap_or(&type_meta.implicit_api_version);
+                codec::etcd_value(version, &type_meta.kind, &json)
             }
         };
         value.map(Bytes::from).map_err(|status| status.message)

@@ -72,7 +72,8 @@ struct Ip {
 impl PodFields {
     /// Decodes the fields that policies depend on, and skips the rest of the pod without parsing it.
     fn read(object: &Object) -> Result<Self, kybern_json::Error> {
-        let json = std::str::from_utf8(&object.bytes).map_err(<kybern_json::Error as serde::de::Error>::custom)?;
+        let bytes = object.bytes.unpack();
+        let json = std::str::from_utf8(&bytes).map_err(<kybern_json::Error as serde::de::Error>::custom)?;
         let (mut spec, mut status) = (Spec::default(), Status::default());
         for (section, field) in codec::nested_members(json) {
             match (&*section, &*field.name) {

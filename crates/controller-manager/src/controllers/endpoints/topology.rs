@@ -34,7 +34,8 @@ type ZoneShares = BTreeMap<String, f64>;
 
 /// Returns true if the Service requests the hints. The index calls this, so it does not decode the Service.
 pub(super) fn is_topology_aware(service: &Item) -> bool {
-    let json = std::str::from_utf8(&service.object.bytes).unwrap_or_default();
+    let bytes = service.object.bytes.unpack();
+    let json = std::str::from_utf8(&bytes).unwrap_or_default();
     let found = nested_members(json).find(|(parent, member)| *parent == "metadata" && member.name == "annotations");
     let Some((_, annotations)) = found else { return false };
     let mode = MODE_ANNOTATIONS.iter().find_map(|name| members(annotations.value).find(|member| member.name == *name));

@@ -39,9 +39,9 @@ struct RawFields<'a> {
 
 impl<'a> RawFields<'a> {
     /// Returns the fields of a Service if this controller manages it.
-    fn of_managed(item: &'a Item) -> Option<Self> {
+    fn of_managed(item: &Item, json: &'a [u8]) -> Option<Self> {
         let mut fields = Self::default();
-        for (parent, member) in nested_members(std::str::from_utf8(&item.object.bytes).ok()?) {
+        for (parent, member) in nested_members(std::str::from_utf8(json).ok()?) {
             match (&*parent, &*member.name) {
                 ("metadata", "annotations") => fields.annotations = member.value,
                 ("spec", "type") => fields.type_ = member.value,
@@ -70,7 +70,8 @@ fn parse_or_default<T: DeserializeOwned + Default>(json: &str) -> T {
 }
 
 fn index_values(item: &Item) -> Vec<SmolStr> {
-    let Some(fields) = RawFields::of_managed(item) else { return Vec::new() };
+    let json = item.object.bytes.unpack();
+    let Some(fields) = RawFields::of_managed(item, &json) else { return Vec::new() };
     let ingress = parse_or_default::<LoadBalancerStatus>(fields.load_balancer).ingress.unwrap_or_default();
     let addresses: Vec<IpAddr> = ingress.iter().filter_map(|entry| entry.ip.as_ref()?.parse().ok()).collect();
     let mut values = vec![SmolStr::new_static(ALL)];
@@ -107,12 +108,13 @@ pub(super) fn is_claimed_by_other(view: &View, item: &Item, address: IpAddr) -> 
 
 /// Returns true if this controller assigns the Service's addresses.
 pub(super) fn is_managed(item: &Item) -> bool {
-    RawFields::of_managed(item).is_some()
+    RawFields::of_managed(item, &item.object.bytes.unpack()).is_some()
 }
 
 /// Returns true if a Service may still have a [`PortClaim`], although it is not a managed load balancer any more.
 pub(super) fn has_stale_claim(item: &Item) -> bool {
-    std::str::from_utf8(&item.object.bytes).is_ok_and(|json| json.contains(port_claim::CONDITION)) && !is_managed(item)
+    std::str::from_utf8(&item.object.bytes.unpack()).is_ok_and(|json| json.contains(port_claim::CONDITION))
+        && !is_managed(item)
 }
 
 pub(super) fn managed_services(view: &View) -> impl Iterator<Item = &Item> {

@@ -54,7 +54,7 @@ fn applied_markers(log: &Log, violations: &mut Vec<String>) -> BTreeMap<Marker, 
     for (revision, commit) in log.after(0) {
         let written = commit.events.iter().filter_map(|event| event.current.as_ref());
         for kv in written.filter(|kv| kv.key.starts_with(MARKER_PREFIX.as_bytes())) {
-            if let Some(first) = marker_revisions.insert((kv.key.clone(), kv.value.clone()), revision) {
+            if let Some(first) = marker_revisions.insert((kv.key.clone(), kv.value.to_bytes()), revision) {
                 violations.push(format!("atomicity: a write was applied at revisions {first} and {revision}: {kv:?}"));
             }
         }

@@ -124,7 +124,7 @@ pub(super) fn apply(keys: &Keys, txn: &Txn, revision: Revision) -> Result<Keys, 
                 let before = keys.get(key);
                 let written = KeyValue {
                     key: key.clone(),
-                    value: with_revision(value, *revision_offset, revision),
+                    value: with_revision(value, *revision_offset, revision).into(),
                     create_revision: before.map_or(revision, |kv| kv.create_revision),
                     mod_revision: revision,
                     version: before.map_or(1, |kv| kv.version + 1),
