@@ -218,7 +218,7 @@ fn pods_on_node<'a>(
     // Stored objects are compact JSON, so the encoded form of every matching pod contains this text.
     let needle = format!("\"nodeName\":\"{node}\"");
     objects.candidate_pods_on_node(node, namespace).into_iter().filter_map(move |pod| {
-        memmem::find(&pod.bytes, needle.as_bytes())?;
+        memmem::find(&pod.bytes.unpack(), needle.as_bytes())?;
         let view = pod_view(&pod)?;
         (view.node() == node).then_some((pod, view))
     })

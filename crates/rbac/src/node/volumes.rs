@@ -66,7 +66,7 @@ pub(super) fn claims_with_secret(objects: &dyn Lister, namespace: &str, name: &s
     let needle = format!("ame\":\"{name}\"");
     let volumes = objects.list("", "persistentvolumes", None).into_iter();
     volumes
-        .filter(|volume| memmem::find(&volume.bytes, needle.as_bytes()).is_some())
+        .filter(|volume| memmem::find(&volume.bytes.unpack(), needle.as_bytes()).is_some())
         .filter_map(|volume| decode(&volume))
         .filter(|spec| spec.needs_secret(namespace, name))
         .filter_map(|spec| spec.claim_ref)
