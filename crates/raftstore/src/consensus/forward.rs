@@ -36,10 +36,10 @@ impl InFlightSlots {
         }
     }
 
-    /// Returns a slot for a group of lease renewals, if one is free.
-    pub(crate) fn try_acquire_for_renewals(&mut self, term: u64) -> Option<OwnedSemaphorePermit> {
-        self.enter_term(term);
-        self.renewal_semaphore.clone().try_acquire_owned().ok()
+    /// Exchanges an ordinary slot for one for lease renewals, if one is free. Renewals wait for the ordinary slot like
+    /// other writes, so that a busy member sends them along with those.
+    pub(crate) fn exchange_for_renewals(&self, slot: OwnedSemaphorePermit) -> OwnedSemaphorePermit {
+        self.renewal_semaphore.clone().try_acquire_owned().unwrap_or(slot)
     }
 
     /// Waits for a free slot in a term. Returns `None` if the term ends first.
@@ -134,8 +134,11 @@ mod tests {
     async fn held_renewals_do_not_occupy_the_slot_of_other_writes() {
         let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
         let mut slots = InFlightSlots::new(1);
-        let permits: Vec<_> = std::iter::from_fn(|| slots.try_acquire_for_renewals(1)).collect();
-        assert_eq!(permits.len(), MAX_HELD_PROPOSALS);
+        let mut permits = Vec::new();
+        for _ in 0..MAX_HELD_PROPOSALS {
+            let slot = slots.acquire(1, leadership.subscribe()).now_or_never().flatten().unwrap();
+            permits.push(slots.exchange_for_renewals(slot));
+        }
         assert!(slots.acquire(1, leadership.subscribe()).now_or_never().flatten().is_some());
     }
 

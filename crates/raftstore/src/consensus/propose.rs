@@ -342,12 +342,6 @@ async fn propose_group(
         match context.wait_for_leader(deadline).await {
             Ok(Route::Local(term)) => group = propose_locally(context, current_group, term).await,
             Ok(Route::Remote(leader)) => {
-                if current_group.items.iter().all(|item| item.is_renewal(context))
-                    && let Some(slot) = slots.try_acquire_for_renewals(leader.term)
-                {
-                    let Some(local_group) = current_group.retain_local() else { return };
-                    return Forwarder::new(context.clone()).forward(local_group, leader, slot);
-                }
                 let Some(slot) = slots.acquire(leader.term, context.leadership.subscribe()).await else {
                     group = Some(current_group);
                     continue;
@@ -355,6 +349,8 @@ async fn propose_group(
                 // Each request to the leader occupies one slot. Proposals that arrived while all slots were
                 // occupied join this request.
                 current_group.fill(queue);
+                let has_only_renewals = current_group.items.iter().all(|item| item.is_renewal(context));
+                let slot = if has_only_renewals { slots.exchange_for_renewals(slot) } else { slot };
                 let Some(local_group) = current_group.retain_local() else { return };
                 return Forwarder::new(context.clone()).forward(local_group, leader, slot);
             }
