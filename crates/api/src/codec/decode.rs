@@ -265,11 +265,6 @@ fn take_unchanged_spec(def: &KindDef, tree: &mut Value, before: &Value) -> Optio
 /// # Errors
 /// 500 if the bytes are not JSON, which indicates a bug in the store.
 pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
-    shared_spec::decode_stored(bytes, def).map_or_else(|| decode_whole_stored(bytes, def), Ok)
-}
-
-/// Like [`decode_stored`], but without the cache of specs.
-pub(super) fn decode_whole_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     // Checking the whole text for UTF-8 at once is cheaper than letting the parser check each string.
     let json = std::str::from_utf8(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
     let mut tree = kybern_json::from_str(json).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;

@@ -6,7 +6,7 @@
 
 mod generator;
 
-use super::decode::{decode_whole_body, decode_whole_stored};
+use super::decode::decode_whole_body;
 use super::{BodyType, DecodedBody, FieldValidation, decode_body, decode_stored, decode_tree};
 use super::{encode, members, served_tree, with_revision};
 use crate::error::Status;
@@ -91,9 +91,6 @@ fn creates_give_the_same_results_with_and_without_the_cache_of_specs() {
             let outcome = cached.map(|decoded| Write::new(def, decoded, None));
             assert_eq!(outcome, whole.map(|decoded| Write::new(def, decoded, None)), "{validation:?} {text}");
             counts.record(&outcome);
-            if let Some(write) = outcome.ok().filter(|write| write.causes.is_empty()) {
-                assert_eq!(decode_stored(&write.bytes, def), decode_whole_stored(&write.bytes, def), "{text}");
-            }
         }
     }
     counts.assert_all_are_common();
@@ -119,7 +116,7 @@ fn patches_give_the_same_results_with_and_without_skipping_unchanged_parts() {
         let served = &def.served[0];
         let decoded = decode_whole_body(BodyType::Json, body.as_bytes(), def, served, FieldValidation::Ignore);
         let Ok(created) = decoded else { continue };
-        let old = decode_whole_stored(&with_revision(&encode(def, &created.tree), 1), def).expect("a stored object");
+        let old = decode_stored(&with_revision(&encode(def, &created.tree), 1), def).expect("a stored object");
         let template = served_tree(def, served, old.clone());
         for _ in 0..OBJECTS_PER_TEMPLATE {
             let patched = file.variant(&template, &mut random);

@@ -1,8 +1,8 @@
-//! Decodes a pod's spec only once, however many objects contain it.
+//! Decodes a pod's spec only once, however many requests contain it.
 //!
-//! The pods of one template are created with the same spec, and the updates of a pod start from the same stored spec.
-//! The decoded spec is therefore cached by its text, and the trees of all these objects share it. This applies to the
-//! kinds whose spec can be decoded on its own (`Strategy::defaults_only_spec`).
+//! The pods of one template are created with the same spec. The decoded spec is therefore cached by its text, and the
+//! trees of all these objects share it. This applies to the kinds whose spec can be decoded on its own
+//! (`Strategy::defaults_only_spec`). Stored specs are not cached, because each has its own token volume and node.
 //!
 //! The functions here return `None` for all other kinds, and for any input that causes an error or a warning. The
 //! general path then decodes the object, so that all errors and warnings come from one place.
@@ -20,7 +20,6 @@ use crate::{schema, tree};
 use kybern_json::{Map, Value};
 
 static BODY_SPECS: TextCache<Map> = TextCache::new();
-static STORED_SPECS: TextCache<Map> = TextCache::new();
 
 /// Decodes a JSON request body, with the same result as [`decode::decode_whole_body`].
 pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -> Option<DecodedBody> {
@@ -40,20 +39,6 @@ pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -
     normalize_and_add_spec(&mut decoded.tree, spec, served)?;
     decoded.warnings.extend(dedup_owner_references(&mut decoded.tree));
     Some(decoded)
-}
-
-/// Decodes stored bytes, with the same result as [`decode::decode_whole_stored`].
-pub(super) fn decode_stored(bytes: &[u8], def: &KindDef) -> Option<Value> {
-    if !def.strategy.defaults_only_spec() || def.storage_resource.is_some() {
-        return None;
-    }
-    let (rest, spec_json) = split_spec(bytes)?;
-    let mut tree = kybern_json::from_str(&rest).ok()?;
-    let spec = STORED_SPECS.get_or_compute(&def.stored_version().schema, spec_json.as_bytes(), || {
-        take_spec(decode::decode_whole_stored(object_with_spec(spec_json).as_bytes(), def).ok()?)
-    })?;
-    normalize_and_add_spec(&mut tree, spec, def.stored_version())?;
-    Some(tree)
 }
 
 /// Returns two JSON texts: the object with its spec replaced by null, and the spec itself. Returns `None` unless the

@@ -26,14 +26,9 @@ fn pod() -> Value {
     })
 }
 
-/// Decodes `bytes` as a body and as a stored object. Returns true if the body was decoded with a shared spec.
+/// Decodes `bytes` as a body. Returns true if the body was decoded with a shared spec.
 fn assert_same_results(bytes: &[u8]) -> bool {
     let (def, input) = (pods(), String::from_utf8_lossy(bytes));
-    if let Some(tree) = decode_stored(bytes, def) {
-        let expected = decode::decode_whole_stored(bytes, def).expect("the general path accepts the object");
-        assert_eq!(tree, expected, "{input}");
-        assert_eq!(encode(def, &tree).bytes, encode(def, &expected).bytes, "{input}");
-    }
     let Some(decoded) = decode_body(bytes, def, def.stored_version()) else { return false };
     let expected = decode::decode_whole_body(BodyType::Json, bytes, def, def.stored_version(), FieldValidation::Strict);
     let expected = expected.expect("the general path accepts the body");
