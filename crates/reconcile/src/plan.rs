@@ -201,6 +201,8 @@ pub struct Plan {
     pub steps: Vec<PlanStep>,
     /// Plan the key again after this time, even if nothing changes.
     pub requeue: Option<Duration>,
+    /// If this plan writes, the key's next plan waits this long, so that it handles several changes at once.
+    pub batch_period: Duration,
 }
 
 impl Plan {
@@ -210,7 +212,7 @@ impl Plan {
     }
     /// Returns a plan whose first step [remembers](Plan::remember) `value`.
     pub fn remembering<T: Any + Debug + Default + PartialEq + Send + Sync>(value: T) -> Self {
-        Self { steps: vec![PlanStep::Remember(Memory::new(value))], requeue: None }
+        Self { steps: vec![PlanStep::Remember(Memory::new(value))], ..Self::default() }
     }
     /// Appends an action.
     pub fn add_action(&mut self, action: impl Into<Option<Action>>) {

@@ -164,7 +164,7 @@ impl Sim {
                 other => vec![other],
             };
             for step in single_steps {
-                let outcome = self.executor.execute(&Plan { steps: vec![step], requeue: None }).await;
+                let outcome = self.executor.execute(&Plan { steps: vec![step], ..Plan::none() }).await;
                 check(&self.api);
                 match outcome.failure {
                     None => {}

@@ -5,7 +5,7 @@ use crate::events::EventRecorder;
 use crate::executor::{Executor, PlanFailure, PlanOutcome, wait_for_expectations};
 use crate::memory::Memory;
 use crate::metrics::ControllerMetrics;
-use crate::plan::describe;
+use crate::plan::{Plan, describe};
 use crate::queue::{UNKNOWN_REVISION, WorkQueue, WorkResult};
 use crate::rate_limit::ReplacementLimiter;
 use crate::steady_clock::SteadyClock;
@@ -24,7 +24,6 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -202,14 +201,28 @@ impl Controller {
         loop {
             let key = self.queue.next().await;
             let outcome = AssertUnwindSafe(self.reconcile(&key)).catch_unwind().await;
-            let (result, requeue_after) = outcome.unwrap_or_else(|panic| {
+            let (result, plan) = outcome.unwrap_or_else(|panic| {
                 self.report_panic(&key.to_string(), panic.as_ref());
-                (WorkResult::Failed(Vec::new()), None)
+                (WorkResult::Failed(Vec::new()), Plan::none())
             });
-            self.queue.finish(&key, result, requeue_after);
+            self.finish_key(key, result, plan);
             // A plan without writes never waits, so a long queue would keep requests from being served.
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns a key to the queue, after the plan's batch period if it has written something.
+    fn finish_key(self: &Arc<Self>, key: Key, result: WorkResult, Plan { requeue, batch_period, .. }: Plan) {
+        if batch_period.is_zero() || !matches!(result, WorkResult::Written(_)) {
+            return self.queue.finish(&key, result, requeue);
+        }
+        let controller = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(batch_period).await;
+            if let Some(controller) = controller.upgrade() {
+                controller.queue.finish(&key, result, requeue);
+            }
+        });
     }
 
     /// Reports a panic, which is a bug in this program. The controller continues with its other objects.
@@ -219,8 +232,8 @@ impl Controller {
         self.metrics.record_panic(self.def.name);
     }
 
-    /// Plans and executes the changes for a key. Returns the result, and when to plan the key again.
-    async fn reconcile(&self, key: &Key) -> (WorkResult, Option<Duration>) {
+    /// Plans and executes the changes for a key. Returns the result and the plan.
+    async fn reconcile(&self, key: &Key) -> (WorkResult, Plan) {
         let plan = {
             let failure = self.failures.lock().get(key).cloned();
             let memory = self.memories.lock().get(key).cloned().unwrap_or_default();
@@ -233,14 +246,14 @@ impl Controller {
             Ok(plan) => plan,
             Err(error) => {
                 tracing::warn!(%key, error = %error, "cannot plan the changes");
-                return (WorkResult::Failed(Vec::new()), None);
+                return (WorkResult::Failed(Vec::new()), Plan::none());
             }
         };
         let has_postponed_replacements = self.replacement_limiter.postpone_excess(key, &mut plan);
         if plan.is_empty() {
             self.store_memory(key, plan.memory());
             self.clear_failure(key, has_postponed_replacements);
-            return (WorkResult::Idle, plan.requeue);
+            return (WorkResult::Idle, plan);
         }
         if plan.writes_secrets() {
             tracing::debug!(%key, "executing a plan that writes Secrets");
@@ -250,7 +263,7 @@ impl Controller {
         // Without the box, every idle worker would hold the memory of this large future.
         let outcome = Box::pin(self.executor.execute(&plan)).await;
         wait_for_expectations(&outcome.expectations, &self.informers).await;
-        (self.finish_plan(key, outcome, has_postponed_replacements), plan.requeue)
+        (self.finish_plan(key, outcome, has_postponed_replacements), plan)
     }
 
     fn store_memory(&self, key: &Key, memory: Memory) {

@@ -7,6 +7,7 @@ use kybern_client::memory::MemoryApi;
 use kybern_client::typed;
 use kybern_client::write::ObjectPath;
 use kybern_json::json;
+use std::time::Duration;
 
 async fn create(writer: &Writer, name: &str) {
     let resource = typed::resource::<ConfigMap>();
@@ -201,4 +202,28 @@ fn only_authorizer_denials_count_as_missing_permissions() {
     ] {
         assert!(!is_denial(message), "{message}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_changes_during_a_batch_period_share_one_plan() {
+    let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
+    let writer = Writer::new(Arc::clone(&transport), "test", 0);
+    let cancel = CancellationToken::new();
+    let runtime = runtime(&transport, &cancel);
+    let (sender, mut object_counts) = tokio::sync::mpsc::unbounded_channel();
+    let plan: PlanFn = Arc::new(move |context, _| {
+        sender.send(context.view.of::<ConfigMap>().len()).expect("the test is running");
+        let involved_object = ObjectReference { name: Some("web".into()), ..ObjectReference::default() };
+        let mut plan = Plan { batch_period: Duration::from_secs(10), ..Plan::none() };
+        plan.add_event(EventRecord { involved_object, warning: false, reason: "Seen".into(), message: String::new() });
+        Ok(plan)
+    });
+    let watches = vec![Watch::mapped::<ConfigMap>(|_, _| vec![Key::default()])];
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 1, plan };
+    tokio::spawn(async move { runtime.run(def, cancel).await });
+    for name in ["a", "b", "c", "d"] {
+        create(&writer, name).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!([object_counts.recv().await, object_counts.recv().await], [Some(1), Some(4)]);
 }

@@ -53,6 +53,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     }
     let time = trigger_time(item, &backends, old.as_ref().map(readiness).as_ref(), &readiness(&new));
     set_trigger_time(&mut new.metadata, time);
+    plan.batch_period = super::batch_period(backends.len());
     plan.add_action(match &old {
         Some(old) => patch_object(old, &new, "")?,
         None => Some(create(&new, None)?),

@@ -21,6 +21,7 @@ use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use topology::{TOPOLOGY_AWARE_SERVICES, Topology};
 
 /// Label on the EndpointSlices and Endpoints of a headless Service.
@@ -145,6 +146,12 @@ fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
     let spec = service.spec.clone().unwrap_or_default();
     let has_selector = spec.selector.is_some_and(|s| !s.is_empty());
     has_selector && spec.type_.as_deref() != Some("ExternalName") && !namespace.is_empty()
+}
+
+/// Returns the minimum time between two updates of a Service's endpoints. Each update costs the servers and all nodes
+/// time for every endpoint, so a large rollout would take quadratic time without it. The first change never waits.
+fn batch_period(endpoint_count: usize) -> Duration {
+    if endpoint_count < 25 { Duration::ZERO } else { Duration::from_millis(250) }
 }
 
 fn publishes_not_ready(service: &Service) -> bool {

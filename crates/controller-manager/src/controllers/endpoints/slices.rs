@@ -72,6 +72,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key, topology: &Topology) ->
     let mut plan = plan_writes(&writer.with_trigger_time(time), &service, endpoints_by_group, existing_slices)?;
     events.into_iter().chain(hint_events).for_each(|event| plan.add_event(event));
     plan.remember(has_hints);
+    plan.batch_period = super::batch_period(backends.len());
     Ok(plan)
 }
 
