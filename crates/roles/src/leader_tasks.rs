@@ -2,6 +2,7 @@
 //! stopped when it loses leadership. Their writes carry the Raft term, so that a former leader's writes are rejected.
 
 use super::bootstrap;
+use super::built_in_crds;
 use super::certificates::{self, CertificateManager};
 use super::join_tokens;
 use super::live_settings::wait_for_change;
@@ -102,6 +103,7 @@ impl LeaderTasks {
                 async move {
                     cancel.run_until_cancelled(tasks.bootstrap()).await;
                     bootstrapped.cancel();
+                    cancel.run_until_cancelled(tasks.ensure_built_in_crds(term)).await;
                 }
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
@@ -200,12 +202,17 @@ impl LeaderTasks {
         }
     }
 
-    async fn bootstrap(self) {
+    async fn bootstrap(&self) {
         // Retry until the API server has created the namespaces that the default objects go into.
         while let Err(e) = self.create_default_objects().await {
             tracing::debug!("cannot create all default objects yet: {e:#}");
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    async fn ensure_built_in_crds(&self, term: u64) {
+        let writer = Writer::new(Arc::new(self.api.loopback_transport()), built_in_crds::FIELD_MANAGER, term);
+        built_in_crds::ensure_all(&writer, &self.disabled_components).await;
     }
 
     async fn create_default_objects(&self) -> anyhow::Result<()> {

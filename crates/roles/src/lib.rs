@@ -2,6 +2,7 @@
 
 pub mod agent;
 mod bootstrap;
+mod built_in_crds;
 pub mod certificates;
 mod etcd;
 pub mod external;

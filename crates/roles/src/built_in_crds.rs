@@ -1,0 +1,150 @@
+//! The CustomResourceDefinitions that a cluster has without installing anything.
+//!
+//! A new leader creates the missing ones in the background, and updates those of an older Kybern. It never deletes one.
+//! A user's own copy wins: Kybern leaves a definition alone once someone else has created it or changed its spec. It
+//! also gives up the ownership of the fields, so that a server-side apply of such a copy has no conflicts.
+
+use anyhow::{Context, Result};
+use kybern_api::error::Reason;
+use kybern_api::tree::{list, text};
+use kybern_client::transport::{MERGE_PATCH, Resource};
+use kybern_client::write::{ObjectPath, Writer};
+use kybern_config::Component;
+use kybern_json::{Value, json};
+use std::time::Duration;
+
+/// The definitions that belong to one component.
+struct BuiltInCrds {
+    /// The definitions are not created while this component is disabled.
+    component: Component,
+    /// Must be raised whenever a definition changes. A server never replaces a definition with an older edition.
+    edition: u32,
+    /// Returns the complete objects.
+    definitions: fn() -> Vec<Value>,
+}
+
+const BUILT_IN_CRDS: &[BuiltInCrds] = &[];
+
+pub(super) const FIELD_MANAGER: &str = "kybern-built-in-crds";
+/// Marks a definition that Kybern wrote. The value is `EDITION/GENERATION`, with the `metadata.generation` after that
+/// write.
+const ANNOTATION: &str = "kybern.io/built-in";
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+
+/// Creates or updates the definitions of all enabled components. Retries until that has succeeded.
+pub(super) async fn ensure_all(writer: &Writer, disabled_components: &[Component]) {
+    let enabled = BUILT_IN_CRDS.iter().filter(|crds| !disabled_components.contains(&crds.component));
+    let mut tasks = Vec::new();
+    for crds in enabled {
+        tasks.extend((crds.definitions)().into_iter().map(|crd| ensure_with_retries(writer, crd, crds.edition)));
+    }
+    futures::future::join_all(tasks).await;
+}
+
+async fn ensure_with_retries(writer: &Writer, definition: Value, edition: u32) {
+    let mut backoff = MIN_BACKOFF;
+    while let Err(error) = ensure(writer, &definition, edition).await {
+        // A single failure is usually a conflict with the controller that sets the status.
+        if backoff > MIN_BACKOFF {
+            let name = text(&definition, "metadata.name");
+            tracing::warn!("cannot write the CustomResourceDefinition {name}: {error:#}; retrying");
+        }
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+async fn ensure(writer: &Writer, definition: &Value, edition: u32) -> Result<()> {
+    let resource = Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let name = text(definition, "metadata.name");
+    let path = ObjectPath { resource: &resource, namespace: "", name, subresource: "" };
+    let marked = |generation: i64| {
+        let mut definition = definition.clone();
+        definition["metadata"]["annotations"][ANNOTATION] = format!("{edition}/{generation}").into();
+        definition
+    };
+    let stored = match writer.transport().get(&resource, "", name).await {
+        Err(status) if status.reason == Reason::NotFound => {
+            writer.create(ObjectPath { name: "", ..path }, &marked(1)).await?.bytes
+        }
+        existing => {
+            let existing = existing?;
+            let tree = existing.tree()?;
+            match edition_of(&tree) {
+                Some(found) if found < edition => {
+                    let mut patch = marked(existing.metadata.generation + 1);
+                    patch["metadata"]["resourceVersion"] = existing.revision.to_string().into();
+                    writer.patch(path, MERGE_PATCH, &patch).await?.bytes
+                }
+                // The previous attempt ended between its two writes.
+                Some(found) if found == edition && owns_spec(&tree) => existing.bytes,
+                _ => return Ok(()),
+            }
+        }
+    };
+    let stored: Value = kybern_json::from_slice(&stored)?;
+    let generation = stored["metadata"]["generation"].as_i64().context("it has no generation")?;
+    // One entry must remain. Otherwise the first apply would assign all fields to the manager `before-first-apply`.
+    let annotation_field = format!("f:{ANNOTATION}");
+    let entry = json!({
+        "manager": FIELD_MANAGER, "operation": "Update", "apiVersion": "apiextensions.k8s.io/v1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:metadata": {"f:annotations": {annotation_field: {}}}},
+    });
+    let metadata = json!({"annotations": {ANNOTATION: format!("{edition}/{generation}")}, "managedFields": [entry]});
+    writer.patch(path, MERGE_PATCH, &json!({"metadata": metadata})).await?;
+    Ok(())
+}
+
+/// Returns the edition of a definition, or `None` if its spec is not Kybern's.
+fn edition_of(definition: &Value) -> Option<u32> {
+    let (edition, generation) = definition["metadata"]["annotations"][ANNOTATION].as_str()?.split_once('/')?;
+    let is_unchanged = generation.parse::<i64>().ok()? == definition["metadata"]["generation"].as_i64()?;
+    edition.parse().ok().filter(|_| is_unchanged)
+}
+
+fn owns_spec(definition: &Value) -> bool {
+    let entries = list(definition, "metadata.managedFields");
+    entries.iter().any(|entry| entry["manager"] == FIELD_MANAGER && !entry["fieldsV1"]["f:spec"].is_null())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_client::transport::APPLY_PATCH;
+    use kybern_testkit::TestServer;
+
+    const NAME: &str = "widgets.example.org";
+
+    fn widgets(description: &str) -> Value {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "description": description}});
+        json!({
+            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": NAME},
+            "spec": {
+                "group": "example.org", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+            },
+        })
+    }
+
+    #[tokio::test]
+    async fn a_definition_is_kept_up_to_date_until_a_user_applies_another_copy() {
+        let server = TestServer::start().await;
+        let resource = Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let writer = Writer::new(server.admin(), FIELD_MANAGER, 0);
+        let ensure_edition = async |edition: u32, description: &str| {
+            ensure(&writer, &widgets(description), edition).await.unwrap();
+            let stored = server.admin().get(&resource, "", NAME).await.unwrap();
+            let version = stored.tree().unwrap()["spec"]["versions"][0].clone();
+            (text(&version, "schema.openAPIV3Schema.description").to_owned(), stored.revision)
+        };
+        let created = ensure_edition(1, "first").await;
+        assert_eq!(ensure_edition(1, "first").await, created, "nothing is written again");
+        assert_eq!(ensure_edition(2, "first").await.0, "first");
+        assert_eq!(ensure_edition(3, "third").await.0, "third");
+        assert_eq!(ensure_edition(1, "first").await.0, "third", "an older server changes nothing");
+        let path = ObjectPath { resource: &resource, namespace: "", name: NAME, subresource: "" };
+        Writer::new(server.admin(), "user", 0).patch(path, APPLY_PATCH, &widgets("own")).await.unwrap();
+        assert_eq!(ensure_edition(4, "fourth").await.0, "own");
+    }
+}
