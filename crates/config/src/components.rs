@@ -20,23 +20,25 @@ pub enum Component {
     ClusterDns,
     /// The resource metrics API.
     ResourceMetrics,
+    /// HelmChart objects in the API.
+    HelmController,
 }
 
 /// The components by name.
-const COMPONENTS_BY_NAME: [(&str, Component); 7] = [
+const COMPONENTS_BY_NAME: [(&str, Component); 8] = [
     ("ingress", Component::Ingress),
     ("image-sharing", Component::ImageSharing),
     ("servicelb", Component::ServiceLb),
     ("local-storage", Component::LocalStorage),
     ("coredns", Component::ClusterDns),
     ("metrics-server", Component::ResourceMetrics),
+    ("helm-controller", Component::HelmController),
     ("traefik", Component::Ingress),
 ];
 
 /// Names of k3s components that Kybern has no counterpart for, and the reason why disabling them has no effect.
-const NAMES_WITHOUT_EFFECT: [(&str, &str); 4] = [
+const NAMES_WITHOUT_EFFECT: [(&str, &str); 3] = [
     ("ccm", "there is no cloud controller manager"),
-    ("helm-controller", "charts are only installed from the manifests directory"),
     ("network-policy", "to turn network policies off, start the agents with --disable-network-policy"),
     ("runtimes", "a cluster has only the RuntimeClasses that you create"),
 ];

@@ -8,7 +8,7 @@ use kybern_json::{Map, Value};
 use std::path::Path;
 
 /// The group of k3s' HelmChart objects.
-const GROUP: &str = "helm.cattle.io";
+pub const GROUP: &str = "helm.cattle.io";
 const CONFIG_KIND: &str = "HelmChartConfig";
 /// The URL prefix under which k3s serves charts from its `static` directory.
 const STATIC_CHARTS: &str = "https://%{KUBERNETES_API}%/static/";
@@ -61,6 +61,10 @@ pub fn to_release(chart: &ManifestObject, configs: &[ManifestObject], static_dir
     if spec.0.get("createNamespace").is_some_and(|value| *value == true) {
         spec.0.remove("createNamespace");
     }
+    // k3s' definition of the kind sets this default, which is Helm's too.
+    if spec.0.get("driver").is_some_and(|value| *value == "secret") {
+        spec.0.remove("driver");
+    }
     let target_namespace = Some(spec.take_text("targetNamespace")?).filter(|namespace| !namespace.is_empty());
     let mut release = ChartRelease {
         name: chart.id.name.clone(),
@@ -68,7 +72,7 @@ pub fn to_release(chart: &ManifestObject, configs: &[ManifestObject], static_dir
         namespace: target_namespace.unwrap_or_else(|| with_default_namespace(&chart.id).namespace),
         chart: match location.strip_prefix(STATIC_CHARTS) {
             Some(file) if file.split('/').any(|part| part == "..") => bail!("spec.chart: must not contain .."),
-            Some(file) => static_dir.join(file).display().to_string(),
+            Some(file) => static_dir.join(file.trim_start_matches('/')).display().to_string(),
             None => location,
         },
         repo: spec.take_text("repo")?,

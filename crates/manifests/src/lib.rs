@@ -9,8 +9,11 @@
 //!
 //! Objects are applied at once. Whatever can delete something (pruning, and upgrading a chart) waits until the file has
 //! stayed the same for a while, and until all files in the directory are complete (`scan`).
+//!
+//! HelmCharts can also be created through the API (`chart_objects`).
 
 mod apply;
+mod chart_objects;
 mod directory;
 mod directory_id;
 mod helm;
@@ -32,6 +35,7 @@ mod task;
 mod tests;
 
 pub use apply::FIELD_MANAGER;
+pub use chart_objects::chart_definitions;
 pub use helm::Helm;
 
 use anyhow::Result;

@@ -18,13 +18,14 @@ pub(super) struct FilePlan {
     pub(super) releases: Vec<ChartRelease>,
     /// The objects that protect the records of the releases.
     pub(super) release_policies: Vec<ManifestObject>,
-    /// The file's HelmChartConfigs. They are recorded, so that their charts can tell when they are missing by accident.
-    pub(super) chart_configs: Vec<ObjectId>,
+    /// The file's HelmCharts and HelmChartConfigs. They are recorded, so that a chart can tell when its config is
+    /// missing by accident, and a HelmChart in the API can tell that a file has its release.
+    pub(super) chart_objects: Vec<ObjectId>,
 }
 
 impl FilePlan {
     pub(super) fn is_empty(&self) -> bool {
-        self.objects.is_empty() && self.releases.is_empty() && self.chart_configs.is_empty()
+        self.objects.is_empty() && self.releases.is_empty() && self.chart_objects.is_empty()
     }
 }
 
@@ -40,8 +41,9 @@ impl ManifestController {
                 if is_helm_chart(&object.id) {
                     let release = self.release_for_object(name, file, &object).await;
                     plan.releases.push(release.with_context(|| object.id.to_string())?);
+                    plan.chart_objects.push(object.id);
                 } else if is_helm_chart_config(&object.id) {
-                    plan.chart_configs.push(object.id);
+                    plan.chart_objects.push(object.id);
                 } else {
                     plan.objects.push(object);
                 }

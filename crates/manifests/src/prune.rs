@@ -47,6 +47,9 @@ impl ManifestController {
                     let result = applier.transfer_ownership(file, id, other_file).await;
                     result.with_context(|| format!("cannot change {id}"))?;
                 }
+                None if is_release(id) && self.has_chart_object(id).await? => {
+                    self.report(file, Reason::ReleaseKept, format!("Keeping {id}: a HelmChart in the API has it too"));
+                }
                 None if is_release(id) => {
                     let existed = self.helm.uninstall(id).await.with_context(|| format!("cannot delete {id}"))?;
                     deleted_ids.extend(existed.then(|| id.clone()));

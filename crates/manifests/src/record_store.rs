@@ -50,7 +50,7 @@ impl ManifestController {
         }
     }
 
-    fn writer(&self) -> Writer {
+    pub(super) fn writer(&self) -> Writer {
         // Term 0 turns off the leader check, because every server writes records.
         Writer::new(self.api.clone(), FIELD_MANAGER, 0)
     }

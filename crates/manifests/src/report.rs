@@ -19,10 +19,32 @@ pub(super) enum Reason {
     PruneDeferred,
     Restored,
     SettingIgnored,
+    ChartInstalled,
+    ChartInstallFailed,
+    ChartUninstalled,
+    ChartUninstallFailed,
+    ReleaseKept,
 }
 
 impl ManifestController {
     pub(super) fn report(&self, file: &str, reason: Reason, message: String) {
+        let involved_object = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Secret".into()),
+            namespace: Some(NAMESPACE.into()),
+            name: Some(ManifestRecord::name(file)),
+            ..ObjectReference::default()
+        };
+        self.report_event(Some(file), involved_object, reason, message);
+    }
+
+    pub(super) fn report_event(
+        &self,
+        file: Option<&str>,
+        involved_object: ObjectReference,
+        reason: Reason,
+        message: String,
+    ) {
         let (reason, warning) = match reason {
             Reason::Applied => ("AppliedManifest", false),
             Reason::ApplyFailed => ("ApplyManifestFailed", true),
@@ -31,19 +53,17 @@ impl ManifestController {
             Reason::PruneDeferred => ("PruneDeferred", true),
             Reason::Restored => ("RestoredObjects", false),
             Reason::SettingIgnored => ("SettingIgnored", true),
+            Reason::ChartInstalled => ("InstalledChart", false),
+            Reason::ChartInstallFailed => ("InstallChartFailed", true),
+            Reason::ChartUninstalled => ("UninstalledChart", false),
+            Reason::ChartUninstallFailed => ("UninstallChartFailed", true),
+            Reason::ReleaseKept => ("KeptRelease", true),
         };
         if warning {
             tracing::warn!(file, "{message}");
         } else {
             tracing::info!(file, "{message}");
         }
-        let involved_object = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Secret".into()),
-            namespace: Some(NAMESPACE.into()),
-            name: Some(ManifestRecord::name(file)),
-            ..ObjectReference::default()
-        };
         self.events.record(EventRecord { involved_object, warning, reason: reason.into(), message });
     }
 

@@ -6,7 +6,7 @@
 use super::ManifestController;
 use super::directory::ManifestFile;
 use super::helm::is_release;
-use super::helm_chart::is_helm_chart_config;
+use super::helm_chart::{is_helm_chart, is_helm_chart_config};
 use super::objects::ObjectId;
 use super::reconcile_state::ReconcileState;
 use super::record::{ApplyResult, ManifestRecord, result_patch};
@@ -71,5 +71,5 @@ impl ManifestController {
 /// Returns false for what is no API object, and for Jobs and pods, which must not run again after they were cleaned up.
 fn is_restored(id: &ObjectId) -> bool {
     let runs_once = matches!((id.group(), id.kind.as_str()), ("batch", "Job") | ("", "Pod"));
-    !runs_once && !is_release(id) && !is_helm_chart_config(id)
+    !runs_once && !is_release(id) && !is_helm_chart(id) && !is_helm_chart_config(id)
 }

@@ -93,7 +93,7 @@ impl ManifestController {
             return Ok(AppliedFile { ids: recorded_ids.clone(), ..AppliedFile::default() });
         }
         let objects = plan.objects.iter().chain(&plan.release_policies);
-        let mut ids: BTreeSet<ObjectId> = objects.map(|object| object.id.clone()).chain(plan.chart_configs).collect();
+        let mut ids: BTreeSet<ObjectId> = objects.map(|object| object.id.clone()).chain(plan.chart_objects).collect();
         let mut existing_releases = BTreeSet::new();
         for id in plan.releases.iter().map(ChartRelease::id) {
             let exists = !release_records::list(self.api.as_ref(), &id).await?.is_empty();

@@ -114,11 +114,16 @@ pub(super) async fn serve(
     }
     level::check_cluster_level(&*server.transport).await?;
     let controller = server.manifest_controller(&stop);
+    let charts_task = (!server.config.disabled_components.contains(&Component::HelmController)).then(|| {
+        let controller = controller.clone();
+        supervise::spawn("helm-charts", &stop, move |stop| controller.clone().run_chart_objects(stop))
+    });
     let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
     let kube_state_task = server.serve_kube_state(kube_state_listener, client_runtime, &stop)?;
     let etcd_task = etcd_listener.map(|listener| server.serve_etcd(listener, client_runtime, &stop)).transpose()?;
     let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
         .into_iter()
+        .chain(charts_task)
         .chain(kube_state_task)
         .chain(etcd_task);
     server.run(started_tasks, agent_needs_join, stop).await

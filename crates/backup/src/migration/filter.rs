@@ -114,8 +114,10 @@ impl ObjectFilter {
         {
             return Err(*reason);
         }
-        if self.direction == Direction::Import {
-            remove_orphaned_finalizers(object)?;
+        match self.direction {
+            Direction::Import => remove_finalizers(object, &ORPHANED_FINALIZERS)?,
+            Direction::Export if (group, plural) == ("helm.cattle.io", "helmcharts") => unclaim_helm_chart(object)?,
+            Direction::Export => {}
         }
         if group.is_empty() {
             return self.prepare_core(plural, &key, object);
@@ -182,10 +184,19 @@ pub(super) fn namespaced_name(object: &Value) -> String {
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
-/// Removes the [`ORPHANED_FINALIZERS`], or returns the reason why the object is skipped.
-fn remove_orphaned_finalizers(object: &mut Value) -> Result<(), &'static str> {
+/// Leaves a HelmChart to the controller of the new cluster, or returns the reason why it is skipped.
+fn unclaim_helm_chart(chart: &mut Value) -> Result<(), &'static str> {
+    let annotations = chart["metadata"].get_mut("annotations").and_then(Value::as_object_mut);
+    if let Some(annotations) = annotations {
+        annotations.retain(|key, value| key != "helmcharts.cattle.io/managed-by" || *value != "kybern");
+    }
+    remove_finalizers(chart, &["kybern.io/helm-release"])
+}
+
+/// Removes finalizers, or returns the reason why the object is skipped.
+fn remove_finalizers(object: &mut Value, names: &[&str]) -> Result<(), &'static str> {
     let had_finalizers = !list(object, "metadata.finalizers").is_empty();
-    retain_in_metadata(object, "finalizers", |finalizer| ORPHANED_FINALIZERS.iter().all(|name| *finalizer != *name));
+    retain_in_metadata(object, "finalizers", |finalizer| names.iter().all(|name| *finalizer != *name));
     let is_deleted = !text(object, "metadata.deletionTimestamp").is_empty();
     if is_deleted && had_finalizers && list(object, "metadata.finalizers").is_empty() {
         return Err("it was being deleted");
@@ -324,6 +335,14 @@ mod tests {
         assert!(prepare(Direction::Import, ("", "secrets"), &secret("bootstrap.kubernetes.io/token")).is_err());
         let other = secret("Opaque");
         assert_eq!(prepare(Direction::Export, ("", "secrets"), &other), Ok(other));
+    }
+
+    #[test]
+    fn an_exported_helm_chart_no_longer_depends_on_kybern() {
+        let annotations = json!({"helmcharts.cattle.io/managed-by": "kybern", "a": "b"});
+        let chart = json!({"metadata": {"annotations": annotations, "finalizers": ["kybern.io/helm-release"]}});
+        let exported = prepare(Direction::Export, ("helm.cattle.io", "helmcharts"), &chart);
+        assert_eq!(exported, Ok(json!({"metadata": {"annotations": {"a": "b"}}})));
     }
 
     #[test]

@@ -223,9 +223,9 @@ pub struct ServerArgs {
     #[arg(long, value_name = "FILE")]
     pub audit_webhook_config_file: Option<PathBuf>,
     /// Built-in components to disable: ingress (the IngressClass), servicelb (addresses of load balancers),
-    /// local-storage (the StorageClass), coredns (the Service kube-dns), metrics-server (the resource metrics API).
-    /// Existing classes are not deleted. The names that k3s uses are accepted too. Any other name disables the file
-    /// with this name in the manifests directory
+    /// local-storage (the StorageClass), coredns (the Service kube-dns), metrics-server (the resource metrics API),
+    /// helm-controller (HelmChart objects in the API). Existing classes are not deleted. The names that k3s uses are
+    /// accepted too. Any other name disables the file with this name in the manifests directory
     #[arg(long, value_delimiter = ',', value_name = "PART")]
     pub disable: Vec<String>,
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOLEAN")]

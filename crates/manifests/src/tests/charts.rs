@@ -13,7 +13,7 @@ use std::io::Write;
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// Installs a `helm` that logs each call as its verb, its release and the content of its values files.
-fn install_helm(data_dir: &TempDir) {
+pub(super) fn install_helm(data_dir: &TempDir) {
     let program = helm_program(data_dir);
     std::fs::create_dir(program.parent().unwrap()).unwrap();
     let script = r#"#!/bin/sh
@@ -27,12 +27,12 @@ echo "$verb $2$values" >> "$0.log"
     write_program(&program, script).unwrap();
 }
 
-fn helm_calls(data_dir: &TempDir) -> Vec<String> {
+pub(super) fn helm_calls(data_dir: &TempDir) -> Vec<String> {
     let log = std::fs::read_to_string(helm_program(data_dir).with_extension("log")).unwrap_or_default();
     log.lines().map(str::to_owned).collect()
 }
 
-async fn wait_for_helm_call(data_dir: &TempDir, call: &str) {
+pub(super) async fn wait_for_helm_call(data_dir: &TempDir, call: &str) {
     let check = async || match helm_calls(data_dir) {
         calls if calls.last().is_some_and(|last| last == call) => Ok(()),
         calls => Err(json!(calls)),
@@ -49,23 +49,12 @@ fn release_secret(name: &str, manifest: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
 }
 
-async fn create_release(fixture: &Fixture, name: &str, manifest: &str) {
+pub(super) async fn create_release(fixture: &Fixture, name: &str, manifest: &str) {
     assert_eq!(fixture.test_server.call("POST", SECRETS, &release_secret(name, manifest)).await.code, 201);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn charts_are_installed_after_an_import_from_k3s() {
-    let fixture = Fixture::start(&["a"]).await;
+pub(super) async fn serve_chart_kinds(fixture: &Fixture) {
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (plural, kind) = ("helmcharts", "HelmChart");
-    let names = json!({"plural": plural, "singular": "helmchart", "kind": kind, "listKind": "HelmChartList"});
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let versions = json!([{"name": "v1", "served": true, "storage": true, "schema": schema}]);
-    let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": "helmcharts.helm.cattle.io"},
-        "spec": {"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": versions}});
-    assert_eq!(fixture.test_server.call("POST", path, &definition).await.code, 201);
     // A controller normally accepts a CRD's names and marks the CRD as established. That controller does not run here,
     // so the test sets the status itself.
     let condition = |name: &str| {
@@ -73,10 +62,19 @@ async fn charts_are_installed_after_an_import_from_k3s() {
         json!({"type": name, "status": "True", "reason": "T", "message": "", "lastTransitionTime": time})
     };
     let conditions = ["NamesAccepted", "Established"].map(condition);
-    let status = json!({"status": {"conditions": conditions, "acceptedNames": names}});
-    let path = format!("{path}/helmcharts.helm.cattle.io/status");
-    assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200);
-    fixture.test_server.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
+    for definition in chart_definitions() {
+        let created = fixture.test_server.call("POST", path, &definition).await.json();
+        let status = json!({"status": {"conditions": conditions, "acceptedNames": created["spec"]["names"]}});
+        let path = format!("{path}/{}/status", definition["metadata"]["name"].as_str().unwrap());
+        assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200, "{created}");
+    }
+    fixture.test_server.server.custom_kinds().wait_for(|kinds| kinds.len() == 2).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn charts_are_installed_after_an_import_from_k3s() {
+    let fixture = Fixture::start(&["a"]).await;
+    serve_chart_kinds(&fixture).await;
     let dir_a = fixture.start_controller(0, "a");
     let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
     std::fs::write(directory(dir_a.path()).join("web.yaml"), text).unwrap();

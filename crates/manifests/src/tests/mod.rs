@@ -1,5 +1,6 @@
 //! Runs the manifest controllers of one or two servers against an in-memory API server.
 
+mod chart_objects;
 mod charts;
 mod deletion;
 
@@ -64,6 +65,7 @@ impl Fixture {
             delays: self.delays,
         };
         let stop = self.stop.child_token();
+        tokio::spawn(controller.clone().run_chart_objects(stop.clone()));
         tokio::spawn(controller.run(stop.clone()));
         stop
     }
