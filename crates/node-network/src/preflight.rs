@@ -19,6 +19,8 @@ pub struct PlannedMachine {
     pub dns: Vec<IpAddr>,
     /// The API server's port, if the machine will run one.
     pub api_port: Option<u16>,
+    /// The ports of the Ingress proxy, if the machine will run one.
+    pub ingress_ports: Vec<u16>,
     /// The address of another machine in the cluster, if one is known.
     pub peer: Option<IpAddr>,
 }
@@ -49,10 +51,11 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
     let mut tables = firewall::list_tables().await?;
     // Ignore iptables' FORWARD chain: when the agent starts, it adds rules there that accept pod traffic.
     tables.iter_mut().for_each(|table| drop(table.chains.remove(firewall::FORWARD_CHAIN)));
-    let blocked = match machine.pod_cidrs {
+    let mut blocked = match machine.pod_cidrs {
         Some(_) => traffic.report_blocked(&tables),
         None => traffic.report_blocked_api(&tables),
     };
+    blocked.extend(traffic.report_blocked_ingress(&machine.ingress_ports, &tables));
     Ok(blocked.into_iter().map(|line| append_example_note(line, machine.peer, peer)).collect())
 }
 

@@ -69,6 +69,14 @@ fn server_traffic() -> RequiredTraffic {
 }
 
 #[test]
+fn a_blocked_ingress_port_is_reported() {
+    let rules = iptables(&format!("{UFW}-A ufw-user-input -p tcp -m tcp --dport 443 -j ACCEPT\n"));
+    let expected = "clients cannot reach the Ingresses on this node (TCP port 80): ufw blocks it; \
+        run: ufw allow proto tcp from 0.0.0.0/0 to any port 80";
+    assert_eq!(server_traffic().report_blocked_ingress(&[80, 443], &[rules]), [expected]);
+}
+
+#[test]
 fn only_kyberns_own_rules_are_deleted() {
     let listing = "\
 -P FORWARD DROP

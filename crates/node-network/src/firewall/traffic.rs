@@ -60,6 +60,18 @@ impl RequiredTraffic {
         self.report_blocked_packets(&packets, tables)
     }
 
+    /// Like `report_blocked`, but checks only that other machines can reach the Ingress proxy on these ports.
+    pub(crate) fn report_blocked_ingress(&self, ports: &[u16], tables: &[Table]) -> Vec<String> {
+        let Some(&client) = self.peers.first() else { return Vec::new() };
+        let ingress_packet = |port: &u16| {
+            let packet = packet((PacketPath::Input, &self.link, ""), (client, self.address), ("tcp", *port));
+            let mut required = required_peer_packet("clients", "the Ingresses on this node", client, packet);
+            required.allow_rule.range = IpNet::new_assert(client, 0).trunc();
+            required
+        };
+        self.report_blocked_packets(&ports.iter().map(ingress_packet).collect::<Vec<_>>(), tables)
+    }
+
     fn report_blocked_packets(&self, packets: &[RequiredPacket<'_>], tables: &[Table]) -> Vec<String> {
         let mut targets_by_cause: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
         let mut reported_pairs = BTreeSet::new();

@@ -134,6 +134,7 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
     let etcd_port = config.etcd_listen.map(|address| port(address.port(), "the etcd API", "--etcd-listen"));
     findings.extend(etcd_port.as_ref().map(ports::check));
     let machine = PlannedMachine {
+        ingress_ports: Vec::new(),
         address: config.address.into(),
         pod_cidrs: None,
         dns: Vec::new(),
@@ -171,7 +172,9 @@ async fn check_agent(args: AgentArgs) -> Vec<Finding> {
     ];
     findings.extend(warning_findings(&config.warnings));
     findings.extend(node_ports(&config).iter().map(ports::check));
+    let has_ingress = !config.disabled_components.contains(&Component::Ingress);
     let machine = PlannedMachine {
+        ingress_ports: if has_ingress { vec![config.ingress_ports.0, config.ingress_ports.1] } else { Vec::new() },
         address: config.address.into(),
         pod_cidrs: Some(config.cluster_cidr),
         dns: config.service_cidr.addresses_at(SERVICE_IP_INDEX).collect(),
