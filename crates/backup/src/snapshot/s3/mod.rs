@@ -29,6 +29,9 @@ pub struct S3Config {
     #[serde(default = "default_region")]
     region: String,
     bucket: String,
+    /// True if the bucket's name goes into the host name instead of the path.
+    #[serde(default)]
+    virtual_hosted_style: bool,
     /// Prefix for the snapshots' keys in the bucket.
     #[serde(default)]
     folder: String,

@@ -58,7 +58,9 @@ impl Objects {
             _ => bail!("endpoint {endpoint}: must begin with https:// or http://"),
         };
         let url = endpoint.parse().with_context(|| format!("endpoint {endpoint}"))?;
-        let bucket = rusty_s3::Bucket::new(url, UrlStyle::Path, bucket, region)?;
+        let style = if config.virtual_hosted_style { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let bucket = rusty_s3::Bucket::new(url, style, bucket, region)
+            .context("endpoint and bucket do not form a URL; check them and virtual-hosted-style")?;
         let credentials = match session_token {
             Some(token) => Credentials::new_with_token(access_key, secret_key, token),
             None => Credentials::new(access_key, secret_key),
@@ -193,4 +195,24 @@ fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
         in_amazon_namespace(document, "Error").and_then(|xml| instant_xml::from_str::<ErrorDocument>(&xml).ok());
     let reason: Vec<String> = error.into_iter().flat_map(|error| [error.code, error.message]).flatten().collect();
     anyhow!("the service responded with {status}: {}", reason.join(": ").replace(char::is_control, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bucket_is_named_in_the_path_or_in_the_host() {
+        let url = |settings: &str| {
+            let config =
+                super::super::parse_yaml(&format!("{{bucket: backups, access-key: a, secret-key: s, {settings}}}"));
+            Objects::new(config.unwrap()).map(|objects| objects.bucket.base_url().to_string())
+        };
+        assert_eq!(url("endpoint: 'http://s3.invalid'").unwrap(), "http://s3.invalid/backups/");
+        assert_eq!(
+            url("endpoint: 'http://s3.invalid', virtual-hosted-style: true").unwrap(),
+            "http://backups.s3.invalid/"
+        );
+        assert!(url("endpoint: 'http://127.0.0.1', virtual-hosted-style: true").is_err());
+    }
 }

@@ -31,6 +31,7 @@ async fn start_service(objects: Contents) -> S3Config {
         endpoint: format!("http://{}", listener.local_addr().unwrap()),
         region: default_region(),
         bucket: "backups".into(),
+        virtual_hosted_style: false,
         folder: "my cluster/".into(),
         access_key: "id".into(),
         secret_key: "secret".into(),
