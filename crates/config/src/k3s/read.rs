@@ -1,4 +1,4 @@
-//! Reads k3s' settings. In rising precedence, they come from its service's environment file, its configuration file,
+//! Reads k3s' settings. In rising precedence, they come from its service's environment, its configuration file,
 //! that file's drop-in directory and the flags in its systemd unit.
 
 use super::{Values, parse_bool};
@@ -10,7 +10,12 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use std::path::{Path, PathBuf};
 
 const CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml";
-const UNIT_FILE: &str = "/etc/systemd/system/k3s.service";
+/// The places of k3s' unit, in systemd's order. k3s' installer uses the first, and distributions use the others.
+const UNIT_FILES: [&str; 3] = [
+    "/etc/systemd/system/k3s.service",
+    "/usr/local/lib/systemd/system/k3s.service",
+    "/usr/lib/systemd/system/k3s.service",
+];
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 
 /// Short flags and environment variables (without `K3S_`), with the keys that they stand for.
@@ -30,6 +35,8 @@ const ALIASES: [(&str, &str); 10] = [
 /// The settings of a k3s server.
 pub struct K3sSettings {
     pub(super) values: Values,
+    /// False if no unit was found, so that the flags and the environment are unknown.
+    pub(super) has_unit: bool,
     /// The path of k3s' configuration file, which need not exist.
     pub config_file: PathBuf,
     /// The files that were read.
@@ -43,17 +50,21 @@ impl K3sSettings {
     /// Fails if a file is invalid, or if a given file is missing.
     pub fn read(config: Option<&Path>, unit: Option<&Path>) -> Result<Self> {
         for path in config.into_iter().chain(unit) {
-            ensure!(path.exists() || path.with_added_extension("d").exists(), "there is no file {}", path.display());
+            ensure!(has_file_or_drop_ins(path), "there is no file {}", path.display());
         }
-        let unit = unit.unwrap_or(Path::new(UNIT_FILE));
+        let installed_unit = UNIT_FILES.map(Path::new).into_iter().find(|file| unit.is_none() && file.exists());
+        let unit = unit.unwrap_or(Path::new(UNIT_FILES[0]));
         let mut files = with_drop_ins(unit, &["conf"])?;
+        files[0] = installed_unit.unwrap_or(unit).to_owned();
         let unit_text = files.iter().map(|file| read_text(file)).collect::<Result<Vec<_>>>()?.join("\n");
         let mut flags = parse_unit(&unit_text).with_context(|| unit.display().to_string())?;
-        let environment_file = unit.with_added_extension("env");
-        let mut environment = parse_environment(&read_text(&environment_file)?);
-        files.push(environment_file);
+        let mut environment = read_environment(unit, &unit_text, &mut files)?;
         let configured = environment.remove("config").or(flags.remove("config")).and_then(|mut paths| paths.pop());
         let config_file = config.unwrap_or(Path::new(configured.as_deref().unwrap_or(CONFIG_FILE)));
+        ensure!(
+            configured.is_none() || has_file_or_drop_ins(config_file),
+            "the configuration that k3s' service names is not a file on this machine; pass a copy with --k3s-config"
+        );
         let mut values = Values::new();
         for file in with_drop_ins(config_file, &["yaml", "yml"])? {
             merge_file(&read_text(&file)?, &mut values).with_context(|| file.display().to_string())?;
@@ -64,7 +75,8 @@ impl K3sSettings {
         }
         environment.append(&mut values);
         files.retain(|file| file.exists());
-        Ok(Self { values: environment, config_file: std::path::absolute(config_file)?, files })
+        let has_unit = !unit_text.trim().is_empty();
+        Ok(Self { values: environment, has_unit, config_file: std::path::absolute(config_file)?, files })
     }
 
     /// Returns the value of a setting, unless it is empty.
@@ -81,6 +93,10 @@ impl K3sSettings {
     pub fn has_agent(&self) -> bool {
         self.get("disable-agent").and_then(parse_bool) != Some(true)
     }
+}
+
+fn has_file_or_drop_ins(file: &Path) -> bool {
+    file.exists() || file.with_added_extension("d").exists()
 }
 
 /// Returns `file`, followed by the files in `FILE.d` that have one of the extensions.
@@ -103,6 +119,27 @@ fn full_key(key: &str) -> String {
     ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, full)| full).to_owned()
 }
 
+/// Returns the settings in a unit's environment, and adds the environment files to `files`.
+fn read_environment(unit: &Path, unit_text: &str, files: &mut Vec<PathBuf>) -> Result<Values> {
+    let assignments = shlex::split(&directives(unit_text, "Environment").join(" "));
+    let assignments =
+        assignments.with_context(|| format!("{}: Environment has a quote that is not closed", unit.display()))?;
+    let mut environment = parse_environment(&assignments.join("\n"));
+    let name = unit.file_stem().unwrap_or_default().to_string_lossy();
+    let to_path = |file: &String| PathBuf::from(file.trim_start_matches('-').replace("%N", &name));
+    let mut environment_files: Vec<PathBuf> = directives(unit_text, "EnvironmentFile").iter().map(to_path).collect();
+    // A copy of a unit still names the original's file, so the file next to it counts too.
+    let adjacent_file = unit.with_added_extension("env");
+    if !environment_files.contains(&adjacent_file) {
+        environment_files.push(adjacent_file);
+    }
+    for file in environment_files {
+        environment.append(&mut parse_environment(&read_text(&file)?));
+        files.push(file);
+    }
+    Ok(environment)
+}
+
 fn parse_environment(text: &str) -> Values {
     let parse_line = |line: &str| {
         let (name, value) = line.trim().split_once('=').filter(|(name, _)| !name.starts_with(['#', ';']))?;
@@ -112,12 +149,20 @@ fn parse_environment(text: &str) -> Values {
     text.lines().filter_map(parse_line).collect()
 }
 
-/// Returns the flags in the unit's last `ExecStart`.
-fn parse_unit(text: &str) -> Result<Values> {
+/// Returns the values of a directive in a unit. An empty value discards the earlier ones.
+fn directives(text: &str, name: &str) -> Vec<String> {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])).collect();
     let text = (lines.join("\n") + "\n").replace("\\\n", " ");
-    let command = text.lines().rev().find_map(|line| line.strip_prefix("ExecStart=")).unwrap_or_default();
-    let words = shlex::split(command).context("ExecStart has a quote that is not closed")?;
+    let matches = text.lines().filter_map(|line| line.split_once('=')).filter(|(key, _)| key.trim() == name);
+    let values: Vec<String> = matches.map(|(_, value)| value.trim().to_owned()).collect();
+    values.rsplit(String::is_empty).next().unwrap_or_default().to_vec()
+}
+
+/// Returns the flags in the unit's last `ExecStart`.
+fn parse_unit(text: &str) -> Result<Values> {
+    let command = directives(text, "ExecStart").pop().unwrap_or_default();
+    ensure!(!command.contains("${"), "ExecStart uses a variable; pass a copy that has its value with --k3s-unit");
+    let words = shlex::split(&command).context("ExecStart has a quote that is not closed")?;
     let (mut words, mut flags) = (words.into_iter().skip(1).peekable(), Values::new());
     while let Some(word) = words.next() {
         let flag = word.trim_start_matches('-');
@@ -176,5 +221,48 @@ impl<'de> Visitor<'de> for TextVisitor<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::k3s::Translation;
+
+    /// Reads a unit in which `DIR` stands for a directory with `config.yaml` and the environment file `k3s`.
+    fn read(unit: &str) -> Result<K3sSettings> {
+        let dir = tempfile::tempdir().unwrap();
+        let unit = unit.replace("DIR", dir.path().to_str().unwrap());
+        for (name, text) in [("k3s.service", &*unit), ("k3s", "K3S_DATA_DIR='/file'"), ("config.yaml", "")] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        K3sSettings::read(None, Some(&dir.path().join("k3s.service")))
+    }
+
+    #[test]
+    fn the_whole_environment_of_the_unit_is_read() {
+        let unit = "Environment=K3S_TOKEN=reset\nEnvironment=\nEnvironmentFile=-DIR/%N\nEnvironmentFile=-DIR/missing\n\
+            Environment=\"K3S_NODE_NAME=pi\" K3S_DATA_DIR=/unit\nExecStart = k3s server -c DIR/config.yaml";
+        let settings = read(unit).unwrap();
+        assert_eq!(["token", "node-name", "data-dir"].map(|key| settings.get(key)), [None, Some("pi"), Some("/file")]);
+    }
+
+    #[test]
+    fn settings_that_cannot_be_found_are_reported() {
+        for (flags, remedy) in [("-c https://a.invalid/k3s", "--k3s-config"), ("--node-name ${NAME}", "--k3s-unit")] {
+            let error = read(&format!("ExecStart=k3s server {flags}")).err().unwrap();
+            assert!(format!("{error:#}").contains(remedy), "{error:#}");
+        }
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        let settings = K3sSettings::read(Some(empty.path()), Some(empty.path())).unwrap();
+        assert!(Translation::new(&settings, Path::new(DATA_DIR)).notes[0].contains("--k3s-unit"));
+    }
+
+    #[test]
+    fn the_helm_controller_stays_disabled() {
+        let settings = read("ExecStart=k3s server -c DIR/config.yaml --disable-helm-controller").unwrap();
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        let (text, _) = Translation::new(&settings, Path::new(DATA_DIR)).merge_with(empty.path()).unwrap();
+        assert!(text.contains("disable: [\"helm-controller\"]"), "{text}");
     }
 }

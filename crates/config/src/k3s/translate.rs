@@ -49,6 +49,9 @@ impl Translation {
     pub fn new(k3s: &K3sSettings, k3s_dir: &Path) -> Self {
         let mut this = Self::default();
         this.set("with-agent", &k3s.has_agent().to_string());
+        if !k3s.has_unit {
+            this.notes.push("k3s' flags are left out: its systemd unit was not found; name it with --k3s-unit".into());
+        }
         let registries = k3s.config_file.with_file_name("registries.yaml");
         if registries.exists() && k3s.get("private-registry").is_none() {
             this.set("private-registry", &registries.to_string_lossy());
@@ -85,6 +88,9 @@ impl Translation {
             "flannel-backend" if !matches!(value, "vxlan" | "none") => {
                 return Err("Kybern's pod network uses VXLAN, which is NOT encrypted".into());
             }
+            "disable-helm-controller" if parse_bool(value) == Some(false) => {}
+            "disable-helm-controller" => self.add("disable", "helm-controller"),
+            "selinux" => return Err("the agent turns SELinux support on if the machine has it".into()),
             "runtime-endpoint" => self.set("runtime-endpoint", value.trim_start_matches("unix://")),
             key if file_keys().contains(&key) => self.add(key, value),
             key if key.starts_with('$') => return Err("set it in the environment of Kybern's services".into()),
