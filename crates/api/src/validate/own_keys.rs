@@ -30,10 +30,12 @@ const UNCHECKED: Check = |_, _| Ok(());
 
 /// Each key without its prefix, with the map and the kind in which it has an effect.
 const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
+    ("built-in", ANNOTATIONS, ("apiextensions.k8s.io", "CustomResourceDefinition"), UNCHECKED),
     ("certificates", ANNOTATIONS, NODE, UNCHECKED),
     ("default-classes", ANNOTATIONS, ("", "Namespace"), UNCHECKED),
     ("failed-before", ANNOTATIONS, POD, UNCHECKED),
     ("first-storage-version", ANNOTATIONS, ("apiextensions.k8s.io", "CustomResourceDefinition"), UNCHECKED),
+    ("helm-release", ANNOTATIONS, ("helm.cattle.io", "HelmChart"), UNCHECKED),
     ("hollow", LABELS, NODE, UNCHECKED),
     ("ingress", LABELS, NODE, check_ingress_label),
     ("ingress-ports", ANNOTATIONS, NODE, check_ingress_ports),
