@@ -82,7 +82,7 @@ async fn ensure(writer: &Writer, definition: &Value, edition: u32) -> Result<()>
                     writer.patch(path, MERGE_PATCH, &patch).await?.bytes
                 }
                 // The previous attempt ended between its two writes.
-                Some(found) if found == edition && owns_spec(&tree) => existing.bytes,
+                Some(found) if found == edition && owns_spec(&tree) => existing.bytes.to_bytes(),
                 _ => return Ok(()),
             }
         }

@@ -153,7 +153,7 @@ impl DefinitionWatcher {
             return;
         }
         // A definition that causes a panic is skipped. Otherwise every restart would fail on it again.
-        let Some(result) = catch_unwind("definition-watcher", || custom_kind(&object.bytes.unpack())) else {
+        let Some(result) = catch_unwind("definition-watcher", || custom_kind(&object.bytes.to_bytes())) else {
             tracing::error!(name = %metadata.name, "skipping a CustomResourceDefinition that caused a panic");
             return;
         };

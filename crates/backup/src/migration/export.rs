@@ -85,7 +85,7 @@ impl Exporter {
         if (group, plural) == ("", "services") {
             self.filter.add_service(&kybern_json::from_slice(&row.value.unpack())?);
         } else if (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL)
-            && let Some(kind) = custom_kind(&row.value.unpack())?
+            && let Some(kind) = custom_kind(&row.value.to_bytes())?
         {
             let name = resource_name(&kind.storage.def.group, &kind.storage.def.plural);
             self.custom_resources.insert(name, kind.storage);

@@ -139,7 +139,7 @@ fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> R
 /// Decodes a custom object and adds `apiVersion` and `kind`, which are not stored with it.
 fn custom_object(row: &KeyValue, crd: &KeyValue) -> Result<Value> {
     let custom_resource =
-        custom_kind(&crd.value.unpack())?.context("the definition of this custom resource was not accepted")?;
+        custom_kind(&crd.value.to_bytes())?.context("the definition of this custom resource was not accepted")?;
     let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
     let json = row.value.unpack();
     let version = stored_version::api_version(&json).unwrap_or(&custom_resource.storage.implicit_api_version);

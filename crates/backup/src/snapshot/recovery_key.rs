@@ -71,7 +71,7 @@ pub fn from_member_data(data: &MemberData, keys: &ClusterKeys) -> Result<Option<
 async fn get(api: &dyn Transport) -> Result<Option<String>> {
     match api.get(&secrets(), NAMESPACE, NAME).await {
         Err(status) if status.reason == Reason::NotFound => Ok(None),
-        result => read_field(&kybern_json::from_slice(&result?.bytes)?).map(Some),
+        result => read_field(&kybern_json::from_slice(&result?.bytes.unpack())?).map(Some),
     }
 }
 

@@ -57,7 +57,7 @@ fn custom_kinds(view: &View, policy: &Value) -> Vec<Arc<KindDef>> {
     let definitions = view.of::<CustomResourceDefinition>().iter().filter(is_named);
     // The API server does not serve a definition that cannot be decoded either.
     definitions
-        .filter_map(|definition| custom_kind(&definition.object.bytes.unpack()).ok()?)
+        .filter_map(|definition| custom_kind(&definition.object.bytes.to_bytes()).ok()?)
         .flat_map(|kind| kind.defs)
         .collect()
 }

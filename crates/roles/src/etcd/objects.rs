@@ -49,7 +49,7 @@ impl StoredObjects {
         if let Some((_, type_meta)) = cached().filter(|(revision, _)| *revision == definition.revision) {
             return Some(type_meta);
         }
-        let format = custom_kind(&definition.bytes.unpack()).ok()??.storage;
+        let format = custom_kind(&definition.bytes.to_bytes()).ok()??.storage;
         let type_meta = CustomTypeMeta {
             kind: format.def.kind.to_string(),
             implicit_api_version: format.implicit_api_version.clone(),
