@@ -67,10 +67,10 @@ enum Task {
         /// Number of pods that are already running when `scale` starts to measure
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
-        /// Path of kube-apiserver for `versus` and `control-plane`
+        /// Path of kube-apiserver for `versus`, `control-plane` and `envtest`
         #[arg(long, value_name = "PATH")]
         kube_apiserver: Option<PathBuf>,
-        /// Path of etcd for `versus` and `control-plane` [default: Debian's]
+        /// Path of etcd for `versus`, `control-plane` and `envtest` [default: Debian's]
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
     },
@@ -143,6 +143,7 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::ControlPlane, kube_apiserver, etcd, nodes, .. } => {
             bench::control_plane(kube_apiserver, etcd, nodes)
         }
+        Task::Bench { case: bench::Case::Envtest, kube_apiserver, etcd, .. } => bench::envtest(kube_apiserver, etcd),
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
         Task::Compare(args) => compare::run(args),
         Task::Soak { name, options, program } => {

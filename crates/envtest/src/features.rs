@@ -38,7 +38,13 @@ pub(crate) fn check(flags: &mut Flags) -> Result<()> {
         let gates = if is_on { ENABLED_GATES } else { DISABLED_GATES };
         gates.contains(&gate)
     })?;
-    check_switches(flags, "runtime-config", |api, is_on| api != "api/all" && is_served(api) == is_on)
+    check_switches(flags, "runtime-config", |api, is_on| {
+        // This asks for all versions that the server has, not for a particular one.
+        if api == "api/all" && is_on {
+            eprintln!("warning: --runtime-config=api/all=true adds no alpha or beta API versions in Kybern");
+        }
+        is_served(api) == is_on
+    })
 }
 
 /// Checks a list of `NAME=BOOLEAN` entries.
@@ -59,7 +65,7 @@ fn check_switches(flags: &mut Flags, flag: &str, is_supported: fn(&str, bool) ->
 
 /// Returns true if Kybern serves `GROUP/VERSION` or `GROUP/VERSION/RESOURCE`.
 fn is_served(api: &str) -> bool {
-    if ["v1", "api/ga"].contains(&api) {
+    if ["v1", "api/ga", "api/all"].contains(&api) {
         return true;
     }
     let mut parts = api.splitn(3, '/');

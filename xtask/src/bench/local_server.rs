@@ -89,11 +89,11 @@ impl LocalServer {
 
     /// Returns the process IDs.
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.processes.children.iter().map(Child::id).collect()
+        self.processes.pids()
     }
 }
 
-fn free_ports<const N: usize>() -> Result<[u16; N]> {
+pub(super) fn free_ports<const N: usize>() -> Result<[u16; N]> {
     let (mut ports, mut listeners) = ([0; N], Vec::new());
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -104,26 +104,30 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
 }
 
 /// The processes of a server, and the directory with their data and their log.
-struct Processes {
+pub(super) struct Processes {
     children: Vec<Child>,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// The port of the API.
     port: u16,
 }
 
 impl Processes {
-    fn new(parent: &Path, port: u16) -> Result<Self> {
+    pub(super) fn new(parent: &Path, port: u16) -> Result<Self> {
         let directory = parent.join(format!("kybern-xtask-{}-{port}", std::process::id()));
         std::fs::create_dir_all(parent)?;
         DirBuilder::new().mode(0o700).create(&directory)?;
         Ok(Self { children: Vec::new(), directory, port })
     }
 
-    fn spawn(&mut self, program: &Path, flags: &[String]) -> Result<()> {
+    pub(super) fn spawn(&mut self, program: &Path, flags: &[String]) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.directory.join("log"))?;
         let child = Command::new(program).args(flags).stdout(log.try_clone()?).stderr(log).spawn();
         self.children.push(child.with_context(|| format!("cannot start {}", program.display()))?);
         Ok(())
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
     }
 
     /// Waits until `new_client` succeeds and the server is ready, and returns the client.
@@ -133,16 +137,23 @@ impl Processes {
             api.connect(0).await?.call("GET", "/readyz", "", Bytes::new()).await?;
             Ok(api)
         };
+        self.wait_for(check).await
+    }
+
+    /// Repeats `check` until it succeeds. Fails if a process exits first.
+    pub(super) async fn wait_for<T>(&mut self, check: impl AsyncFn() -> Result<T>) -> Result<T> {
         let start_time = Instant::now();
         loop {
-            let error = match check().await {
-                Ok(api) => return Ok(api),
-                Err(error) => error,
+            let error = match tokio::time::timeout(READY_TIMEOUT, check()).await {
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(error)) => error,
+                Err(elapsed) => elapsed.into(),
             };
             let has_exited = self.children.iter_mut().any(|child| !matches!(child.try_wait(), Ok(None)));
             let is_waiting = !has_exited && start_time.elapsed() < READY_TIMEOUT;
             ensure!(is_waiting, "the API server is not ready: {error:#}\n{}", self.log_tail());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            // A growing pause measures a fast start precisely, and takes little CPU time from a slow one.
+            tokio::time::sleep(Duration::from_millis(1) + start_time.elapsed() / 50).await;
         }
     }
 
@@ -165,7 +176,7 @@ impl Drop for Processes {
 
 /// Writes one self-signed certificate that both the server and the client use, and returns the client's TLS
 /// configuration. The certificate's key also signs service account tokens.
-fn write_credentials(directory: &Path) -> Result<rustls::ClientConfig> {
+pub(super) fn write_credentials(directory: &Path) -> Result<rustls::ClientConfig> {
     let mut parameters = CertificateParams::new(["127.0.0.1".to_owned()])?;
     parameters.distinguished_name.push(DnType::OrganizationName, "system:masters");
     let key = KeyPair::generate()?;
@@ -177,7 +188,7 @@ fn write_credentials(directory: &Path) -> Result<rustls::ClientConfig> {
     tls_config(roots, vec![certificate.der().clone()], PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())?)
 }
 
-fn etcd_flags(directory: &Path, url: &str, peer_port: u16) -> Vec<String> {
+pub(super) fn etcd_flags(directory: &Path, url: &str, peer_port: u16) -> Vec<String> {
     vec![
         format!("--data-dir={}", directory.join("etcd").display()),
         format!("--listen-client-urls={url}"),
@@ -186,7 +197,8 @@ fn etcd_flags(directory: &Path, url: &str, peer_port: u16) -> Vec<String> {
     ]
 }
 
-fn apiserver_flags(directory: &Path, etcd_url: &str, port: u16) -> Vec<String> {
+/// Returns the flags of kube-apiserver for the files from [`write_credentials`].
+pub(super) fn credential_flags(directory: &Path) -> Vec<String> {
     let files = [
         ("tls-cert-file", "tls.crt"),
         ("client-ca-file", "tls.crt"),
@@ -194,6 +206,10 @@ fn apiserver_flags(directory: &Path, etcd_url: &str, port: u16) -> Vec<String> {
         ("tls-private-key-file", "tls.key"),
         ("service-account-signing-key-file", "tls.key"),
     ];
+    files.map(|(flag, file)| format!("--{flag}={}", directory.join(file).display())).into()
+}
+
+fn apiserver_flags(directory: &Path, etcd_url: &str, port: u16) -> Vec<String> {
     let fixed_flags = [
         "--bind-address=127.0.0.1",
         "--advertise-address=127.0.0.1",
@@ -207,7 +223,7 @@ fn apiserver_flags(directory: &Path, etcd_url: &str, port: u16) -> Vec<String> {
         "--max-mutating-requests-inflight=0",
     ];
     let mut flags = vec![format!("--etcd-servers={etcd_url}"), format!("--secure-port={port}")];
-    flags.extend(files.map(|(flag, file)| format!("--{flag}={}", directory.join(file).display())));
+    flags.extend(credential_flags(directory));
     flags.extend(fixed_flags.map(str::to_owned));
     flags
 }

@@ -4,6 +4,7 @@
 pub(crate) mod client;
 pub(crate) mod cluster;
 mod control_plane;
+mod envtest;
 mod etcd;
 mod event_counter;
 mod extend;
@@ -88,6 +89,8 @@ pub enum Case {
     Versus,
     /// Pods from their Deployment to their endpoint, compared with the whole control plane of Kubernetes
     ControlPlane,
+    /// Startup time and memory of the programs for envtest, compared with kube-apiserver and etcd
+    Envtest,
     /// The workload that `cargo xtask optimize --pgo` trains on: a short run of most of the other cases
     Training,
 }
@@ -273,6 +276,15 @@ pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u
 pub fn control_plane(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, nodes: usize) -> Result<()> {
     let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
     runtime()?.block_on(control_plane::run(&kube_apiserver, &etcd, nodes))
+}
+
+/// Compares the start of the programs for envtest with that of kube-apiserver and etcd.
+///
+/// # Errors
+/// Fails if one of the programs cannot be started.
+pub fn envtest(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>) -> Result<()> {
+    let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
+    runtime()?.block_on(envtest::run(&kube_apiserver, &etcd))
 }
 
 /// Returns the paths of kube-apiserver and etcd, and prints their versions.

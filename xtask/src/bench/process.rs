@@ -51,8 +51,17 @@ pub(crate) fn anonymous_bytes(pid: u32) -> Result<f64> {
     Ok(status_kb(pid, "RssAnon:").with_context(|| format!("the memory of process {pid}"))? * 1024.0)
 }
 
+/// Returns the resident memory of a process, with each shared page divided among the processes that map it.
+pub(super) fn pss_mb(pid: u32) -> Result<f64> {
+    Ok(field_kb(pid, "smaps_rollup", "Pss:").with_context(|| format!("process {pid} has ended"))? / 1024.0)
+}
+
 fn status_kb(pid: u32, field: &str) -> Option<f64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    field_kb(pid, "status", field)
+}
+
+fn field_kb(pid: u32, file: &str, field: &str) -> Option<f64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
     text.lines().find_map(|l| l.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
 }
 

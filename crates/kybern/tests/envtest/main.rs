@@ -164,6 +164,7 @@ async fn bad_settings_are_reported_in_one_line() {
         ("--feature-gates=WatchList=false,Other=true", "KYBERN_ENVTEST_IGNORE=Other,WatchList"),
         ("--feature-gates=WatchList=maybe", "must be true or false"),
         ("--runtime-config=apps/v1=false,batch/v9", "KYBERN_ENVTEST_IGNORE=apps/v1,batch/v9"),
+        ("--runtime-config=api/all=false", "KYBERN_ENVTEST_IGNORE=api/all"),
         ("--enable-admission-plugins=Other", "KYBERN_ENVTEST_IGNORE=Other"),
         ("--enable-admission-plugins=ServiceAccount", "both enabled and disabled"),
         ("--disable-admission-plugins=MutatingAdmissionWebhook", "unsupported"),
@@ -194,6 +195,17 @@ async fn only_ignored_settings_cause_warnings() {
     server.stop().await;
     let expected = "warning: ignoring --feature-gates=Other=true, which Kybern does not support\n";
     assert_eq!(read_to_string(log).unwrap(), expected);
+}
+
+/// Gatekeeper's suites pass this flag.
+#[tokio::test]
+async fn enabling_all_api_versions_only_causes_a_warning() {
+    let environment = Environment::create();
+    let mut command = environment.api_server();
+    let (mut server, _) = environment.start(command.arg("--runtime-config=api/all=true").stderr(Stdio::piped())).await;
+    let log = server.0.stderr.take().unwrap();
+    server.stop().await;
+    assert!(read_to_string(log).unwrap().contains("api/all=true adds no alpha or beta API versions"));
 }
 
 #[tokio::test]
