@@ -1,5 +1,6 @@
 //! Starts Kybern's `etcd` and `kube-apiserver`, and the real ones, in the order and with the flags of
-//! controller-runtime's envtest. The health checks are polled more often than envtest's 100 ms.
+//! controller-runtime's envtest. The health checks are polled more often than envtest's 100 ms, and its
+//! `--help` calls are left out. With these flags, the real kube-apiserver needs a default route.
 
 use super::client::ApiClient;
 use super::local_server::{Processes, credential_flags, etcd_flags, free_ports, write_credentials};
@@ -33,6 +34,7 @@ struct Startup {
     cpu_ms: f64,
     rss_mb: f64,
     pss_mb: f64,
+    anonymous_mb: f64,
 }
 
 /// Measures both systems alternately, and then many Kybern servers at once.
@@ -64,12 +66,14 @@ fn print_medians(title: &str, runs: &[Startup], time_target: &str, memory_target
     print_row("CPU time", median(|run| run.cpu_ms, "ms"), "");
     print_row("memory, shared pages counted once (PSS)", median(|run| run.pss_mb, "MB"), memory_target);
     print_row("memory, shared pages counted in each process (RSS)", median(|run| run.rss_mb, "MB"), "");
+    print_row("anonymous memory", median(|run| run.anonymous_mb, "MB"), "");
 }
 
 /// Starts `count` servers at once, at most [`PARALLEL_SERVERS`], and stops them again.
 async fn measure(programs: &Programs<'_>, count: usize) -> Result<Startup> {
     let ports = free_ports::<{ PARALLEL_SERVERS * PORTS_PER_SERVER }>()?;
-    let mut servers = ports.as_chunks().0[..count].iter().copied().map(Server::prepare).collect::<Result<Vec<_>>>()?;
+    let (ports, _) = ports.as_chunks::<PORTS_PER_SERVER>();
+    let mut servers = ports[..count].iter().copied().map(Server::prepare).collect::<Result<Vec<_>>>()?;
     let start_time = Instant::now();
     try_join_all(servers.iter_mut().map(|server| server.start(programs))).await?;
     let ready_ms = start_time.elapsed().as_secs_f64() * 1000.0;
@@ -79,7 +83,8 @@ async fn measure(programs: &Programs<'_>, count: usize) -> Result<Startup> {
         ready_ms,
         cpu_ms: pids().map(process::cpu_seconds).sum::<f64>() * 1000.0,
         rss_mb: pids().map(process::rss_mb).sum(),
-        pss_mb: pids().map(process::pss_mb).sum::<Result<_>>()?,
+        pss_mb: pids().map(process::pss_mb).sum::<Result<f64>>()?,
+        anonymous_mb: pids().map(process::anonymous_bytes).sum::<Result<f64>>()? / f64::from(1 << 20),
     })
 }
 
@@ -110,8 +115,9 @@ impl Server {
 
         let flags = apiserver_flags(&self.processes.directory, &etcd_url, api_port);
         self.processes.spawn(programs.kube_apiserver, &flags)?;
+        let api = &self.api;
         let check_api = async || {
-            let mut connection = self.api.connect(0).await?;
+            let mut connection = api.connect(0).await?;
             connection.call("GET", "/healthz", "", Bytes::new()).await?;
             connection.call_and_discard("GET", "/api/v1/namespaces/default", "", Bytes::new()).await
         };
