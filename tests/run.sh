@@ -3,6 +3,7 @@
 # end-to-end tests on a dedicated dev cluster. KYBERN_ALLOW_SKIPS=1 skips the tests whose prerequisites cannot be
 # installed, and SKIP_E2E=1 skips the end-to-end tests. Everything that was skipped is listed at the end.
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."

@@ -3,6 +3,7 @@
 # Takes as long as a cold build the first time, and minutes after that.
 #   tests/compatibility/upgrade.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows "Try it on this machine" in the README. Creates and removes the dev cluster "dev", which must not exist.
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."

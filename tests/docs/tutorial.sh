@@ -4,6 +4,7 @@
 # A `bash` block runs once, and must succeed. In a `console` block, a command follows "$ ", and is repeated until it
 # prints the lines below it. There, `…` matches any text within a line, and a line of only `…` matches any lines.
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 cd "$(dirname "$0")/../.."
 # shellcheck source=/dev/null
 . deploy/env.sh

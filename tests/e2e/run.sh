@@ -3,6 +3,7 @@
 # With KUBECONFIG set, runs them against that cluster instead. Set KYBERN_ALLOW_SKIPS=1 too, because some tests need a
 # dev cluster.
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."

@@ -3,6 +3,7 @@
 # from the next Debian release. They are downloaded but not installed. The tests use this machine's runc.
 #   tests/ecosystem/runtimes.sh [SUITE...]             by default bookworm, trixie and forky; about two minutes each
 set -euo pipefail
+export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."

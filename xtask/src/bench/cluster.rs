@@ -49,7 +49,9 @@ impl Cluster {
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = program()?;
         let kybern = |args: &[&str]| -> Result<String> {
-            let out = Command::new(&program).args(args).args(["--name", CLUSTER_NAME]).output().context("kybern")?;
+            let mut command = Command::new(&program);
+            command.args(args).args(["--name", CLUSTER_NAME]).env("KYBERN_DEV_ISOLATED", "1");
+            let out = command.output().context("kybern")?;
             if !out.status.success() {
                 bail!("kybern {}: {}", args.join(" "), String::from_utf8_lossy(&out.stderr));
             }

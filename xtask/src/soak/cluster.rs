@@ -66,7 +66,7 @@ impl Cluster {
     /// Runs a `kybern` command on this cluster and returns its output.
     pub(super) fn kybern(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.program);
-        command.args(args).args(["--name", self.name]);
+        command.args(args).args(["--name", self.name]).env("KYBERN_DEV_ISOLATED", "1");
         if !self.clock_offset.is_empty() {
             command.env("KYBERN_CLOCK_OFFSET", &self.clock_offset);
         }

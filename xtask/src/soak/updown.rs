@@ -28,7 +28,8 @@ pub(super) fn run() -> Result<()> {
 
 fn run_script(name: &str, when: &str) -> Result<()> {
     let start_time = Instant::now();
-    let out = Command::new(format!("deploy/{name}")).env("KYBERN_NAME", NAME).output().context("deploy/")?;
+    let variables = [("KYBERN_NAME", NAME), ("KYBERN_DEV_ISOLATED", "1")];
+    let out = Command::new(format!("deploy/{name}")).envs(variables).output().context("deploy/")?;
     let stdout = String::from_utf8_lossy(&out.stdout);
     if !out.status.success() {
         bail!("{name} {when}: {stdout}{}", String::from_utf8_lossy(&out.stderr));
