@@ -29,7 +29,7 @@ Kybern is up. Try:
   kubectl get all
   kubectl scale deployment web --replicas 5
   kubectl logs deploy/web
-  curl http://10.89.0.21:30080/          # the Service, at a node's NodePort
+  curl http://127.0.0.1:30080/           # the Service, at its NodePort
   $kybern dev kill server-1              # the cluster keeps working
   deploy/down.sh                         # remove everything
 M

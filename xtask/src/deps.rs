@@ -129,7 +129,20 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("health", &["api", "authn", "client", "manifests", "upgrade"]),
     (
         "dev-cluster",
-        &["api", "supervise", "authn", "client", "node-network", "node-agent", "support", "keys", "upgrade", "config"],
+        &[
+            "api",
+            "supervise",
+            "authn",
+            "client",
+            "node-network",
+            "node-runtime",
+            "node-images",
+            "node-agent",
+            "support",
+            "keys",
+            "upgrade",
+            "config",
+        ],
     ),
     (
         "envtest",

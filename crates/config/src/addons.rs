@@ -2,7 +2,9 @@
 
 use crate::cli::AgentArgs;
 use anyhow::{Result, bail};
-use kybern_node_agent::addons::{AddonSettings, ContainerdSettings, NetworkOptions, PluginDirs, ProviderPaths};
+use kybern_node_agent::addons::{
+    AddonSettings, BlobCache, ContainerdSettings, NetworkOptions, PluginDirs, ProviderPaths,
+};
 use kybern_support::defaults;
 use std::path::{Path, PathBuf};
 
@@ -45,7 +47,8 @@ pub(super) fn resolve(args: &AgentArgs) -> Result<(AddonSettings, Vec<String>)> 
     if args.disable_kube_proxy && args.kube_proxy_healthz_port.is_some_and(|port| port > 0) {
         warnings.push("`kube-proxy-healthz-port` has no effect: the Service proxy is off".into());
     }
-    Ok((AddonSettings { containerd, network, credential_providers }, warnings))
+    let image_cache = path(&args.image_cache_dir).map(BlobCache::new);
+    Ok((AddonSettings { containerd, network, credential_providers, image_cache }, warnings))
 }
 
 fn network_options(args: &AgentArgs, conf_dir: Option<PathBuf>, bin_dir: Option<PathBuf>) -> Result<NetworkOptions> {

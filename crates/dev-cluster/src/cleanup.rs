@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, RUN_DIR};
 use anyhow::{Context, Result, bail};
+use kybern_node_agent::teardown::shares_pid_namespace;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::HashSet;
@@ -59,17 +60,17 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
 
 /// Returns the processes of the cluster, except this one.
 fn find_processes(cluster: &Cluster) -> Vec<Pid> {
-    let netns_inodes: HashSet<u64> = cluster
-        .hosts
-        .iter()
-        .map(|host| cluster.netns(host))
-        .chain([cluster.bridge_netns()])
+    let netns_inodes: HashSet<u64> = crate::net::namespaces(cluster)
+        .into_iter()
         .filter_map(|netns| Some(std::fs::metadata(kybern_node_network::net::netns::path(&netns)).ok()?.ino()))
         .collect();
     let cgroup = format!("/kybern/{}/", cluster.name);
-    let own_pid = std::process::id();
+    // A container on this machine may have a cluster with the same name, below the container's own cgroup.
+    let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let is_in_cgroup = |line: &str| line.split_once(&cgroup).is_some_and(|(parent, _)| own_cgroups.contains(parent));
+    let own_pid = Pid::this().as_raw();
     let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
-    dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
+    dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok())
         .filter(|pid| *pid != own_pid)
         .filter(|pid| {
             let process_dir = PathBuf::from(format!("/proc/{pid}"));
@@ -77,10 +78,11 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
                 std::fs::read(process_dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             };
             std::fs::metadata(process_dir.join("ns/net")).is_ok_and(|metadata| netns_inodes.contains(&metadata.ino()))
-                || read("cmdline").is_ok_and(|content| is_cluster_command(cluster, &content))
-                || read("cgroup").is_ok_and(|content| content.contains(&cgroup))
+                || read("cmdline")
+                    .is_ok_and(|content| is_cluster_command(cluster, &content) && shares_pid_namespace(*pid))
+                || read("cgroup").is_ok_and(|content| content.lines().any(is_in_cgroup))
         })
-        .filter_map(|pid| i32::try_from(pid).ok().map(Pid::from_raw))
+        .map(Pid::from_raw)
         .collect()
 }
 
@@ -127,15 +129,18 @@ fn remove_cgroup_tree(dir: &Path) {
 /// Fails if a file cannot be removed.
 pub fn remove_files(cluster: &Cluster) -> Result<()> {
     for dir in [cluster.run_dir(), cluster.dir()] {
-        match std::fs::remove_dir_all(&dir) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(e).with_context(|| format!("cannot remove {}", dir.display()));
-            }
-            _ => {}
-        }
+        remove_tree(&dir)?;
     }
     let _ = std::fs::remove_dir(RUN_DIR);
     Ok(())
+}
+
+/// Removes a directory with its content, if it exists.
+pub fn remove_tree(dir: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| format!("cannot remove {}", dir.display())),
+    }
 }
 
 #[cfg(test)]

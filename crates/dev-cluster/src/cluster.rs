@@ -1,8 +1,13 @@
 //! The definition of a dev cluster: its hosts and their addresses and directories. It is stored in one small file,
 //! `cluster.json`.
 
+use crate::owner::Owner;
+use crate::ports::PortMapping;
+use crate::user_kubeconfig::UserKubeconfig;
 use anyhow::{Context, Result, bail};
+use ipnet::Ipv4Net;
 use kybern_config::cli::DevExtraArgs;
+use kybern_node_agent::config::Paths;
 use kybern_support::defaults;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -53,15 +58,35 @@ pub struct Cluster {
     /// Additional arguments for the servers and agents.
     #[serde(rename = "extra", default)]
     pub extra_args: DevExtraArgs,
+    /// False if the cluster is isolated, as are all clusters of releases without this field.
+    #[serde(default)]
+    pub(crate) outside_access: bool,
+    /// The ports that are forwarded to the nodes, or None for the default ones.
+    #[serde(default)]
+    pub(crate) ports: Option<Vec<PortMapping>>,
+    /// True if other machines can connect to the API port and the forwarded ports.
+    #[serde(default)]
+    pub(crate) listen_on_all_addresses: bool,
+    /// The kubeconfigs that get a context for this cluster.
+    #[serde(default)]
+    pub(crate) user_kubeconfigs: Vec<UserKubeconfig>,
+    /// The process whose exit deletes the cluster.
+    #[serde(default)]
+    pub(crate) owner: Option<Owner>,
+}
+
+/// Returns the network 10.89.`subnet`.0/24.
+pub(crate) fn network(subnet: u8) -> Ipv4Net {
+    Ipv4Net::new_assert(Ipv4Addr::new(10, 89, subnet, 0), 24)
 }
 
 impl Cluster {
-    /// Defines a cluster with the given numbers of servers and nodes, without creating anything. It gets a subnet and
-    /// an API port that none of `other_clusters` uses.
+    /// Defines an isolated cluster with the given numbers of servers and nodes, without creating anything. Its network
+    /// is outside `used_ranges`.
     ///
     /// # Errors
     /// Fails if the name or the size is invalid, or if no subnet is free.
-    pub fn plan(name: &str, servers: usize, nodes: usize, other_clusters: &[Cluster]) -> Result<Self> {
+    pub fn plan(name: &str, servers: usize, nodes: usize, used_ranges: &[Ipv4Net]) -> Result<Self> {
         let is_valid_name = !name.is_empty()
             && name.len() <= 8
             && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
@@ -69,31 +94,45 @@ impl Cluster {
         if !is_valid_name {
             bail!("cluster name {name:?}: use up to 8 lower-case letters and digits, beginning with a letter");
         }
+        let is_free = |subnet: &u8| !used_ranges.iter().any(|used| crate::routes::overlap(*used, network(*subnet)));
+        let subnet = (0..=255).find(is_free).context(
+            "cannot choose a network: this machine's routes and other dev clusters use all of 10.89.0.0/16; remove one \
+             of them, or run the cluster in a container",
+        )?;
+        let mut cluster = Self {
+            name: name.into(),
+            subnet,
+            api_port: defaults::API_PORT,
+            hosts: Vec::new(),
+            server_token: String::new(),
+            agent_token: String::new(),
+            extra_args: DevExtraArgs::default(),
+            outside_access: false,
+            ports: None,
+            listen_on_all_addresses: false,
+            user_kubeconfigs: Vec::new(),
+            owner: None,
+        };
+        cluster.resize(servers, nodes)?;
+        Ok(cluster)
+    }
+
+    /// Sets the numbers of servers and nodes. The hosts that remain keep their names and addresses.
+    pub(crate) fn resize(&mut self, servers: usize, nodes: usize) -> Result<()> {
         if !(1..=9).contains(&servers) || nodes > 100 {
             bail!("a dev cluster has 1 to 9 servers and at most 100 nodes");
         }
-        let subnet = (0..=255)
-            .find(|subnet| other_clusters.iter().all(|other| other.subnet != *subnet))
-            .context("no free network is left for another dev cluster; delete one with `kybern dev delete`")?;
-        let api_port = defaults::API_PORT + u16::from(subnet);
+        let subnet = self.subnet;
         let host = |role, name_prefix: &str, i: usize, first_host_number: usize| Host {
             name: format!("{name_prefix}-{}", i + 1),
             role,
             address: Ipv4Addr::new(10, 89, subnet, u8::try_from(first_host_number + i).unwrap_or(u8::MAX)),
         };
-        let hosts = (0..servers)
+        self.hosts = (0..servers)
             .map(|i| host(Role::Server, "server", i, 11))
             .chain((0..nodes).map(|i| host(Role::Node, "node", i, 21)))
             .collect();
-        Ok(Self {
-            name: name.into(),
-            subnet,
-            api_port,
-            hosts,
-            server_token: String::new(),
-            agent_token: String::new(),
-            extra_args: DevExtraArgs::default(),
-        })
+        Ok(())
     }
 
     /// Reads a cluster by name. Returns None if it does not exist.
@@ -235,8 +274,47 @@ impl Cluster {
         self.extra_args.dual_stack.then(|| Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()))
     }
 
-    /// Returns the hosts' default gateway: the bridge, which does not forward packets.
-    pub fn gateway(&self) -> Ipv4Addr {
+    /// Returns the hosts' default gateway.
+    pub(crate) fn gateway(&self) -> Ipv4Addr {
+        if self.outside_access { self.machine_address() } else { self.bridge_address() }
+    }
+
+    /// Returns the network that connects the hosts.
+    pub(crate) fn network(&self) -> Ipv4Net {
+        network(self.subnet)
+    }
+
+    /// Returns the machine's address for the API port and the forwarded ports.
+    pub(crate) fn listen_address(&self) -> Ipv4Addr {
+        if self.listen_on_all_addresses { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST }
+    }
+
+    /// Returns the name of the cluster's context in kubeconfigs.
+    pub(crate) fn context_name(&self) -> String {
+        format!("kybern-{}", self.name)
+    }
+
+    /// Returns the URL of the API on this machine.
+    pub(crate) fn api_url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.api_port)
+    }
+
+    /// Returns the paths of a node's files.
+    pub fn node_paths(&self, host: &Host) -> Paths {
+        Paths::new(&self.host_dir(host), &self.host_run_dir(host)).with_kubelet_dir(&self.kubelet_dir(host))
+    }
+
+    /// Keeps other commands from starting, changing or saving the cluster until the result is dropped.
+    pub(crate) fn lock(&self) -> Result<std::fs::File> {
+        let dir = std::fs::File::open(self.dir())?;
+        if dir.try_lock().is_err() {
+            bail!("cannot change cluster {}: another command is changing it; try again later", self.name);
+        }
+        Ok(dir)
+    }
+
+    /// Returns the address of the bridge, which does not forward packets.
+    pub(crate) fn bridge_address(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 89, self.subnet, 1)
     }
 
@@ -253,11 +331,18 @@ mod tests {
     #[test]
     fn clusters_have_separate_addresses() {
         let first = Cluster::plan("dev", 3, 2, &[]).unwrap();
-        let second = Cluster::plan("two", 1, 1, std::slice::from_ref(&first)).unwrap();
+        let second = Cluster::plan("two", 1, 1, &[first.network()]).unwrap();
         assert_eq!(first.hosts.len(), 5);
         assert_eq!(first.host("node-2").unwrap().address.to_string(), "10.89.0.22");
         assert_eq!(second.host("server-1").unwrap().address.to_string(), "10.89.1.11");
-        assert_ne!(first.api_port, second.api_port);
+        assert!(Cluster::plan("dev", 1, 1, &["10.89.0.0/16".parse().unwrap()]).is_err());
+    }
+
+    #[test]
+    fn the_clusters_of_earlier_releases_are_isolated() {
+        let file = r#"{"name":"dev","subnet":0,"gate_port":6443,"hosts":[],"server_token":"","agent_token":""}"#;
+        let cluster: Cluster = kybern_json::from_str(file).unwrap();
+        assert_eq!((cluster.gateway(), cluster.listen_address()), (cluster.bridge_address(), Ipv4Addr::LOCALHOST));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use kybern_authn::join::JoinToken;
 use kybern_support::clock;
 use kybern_support::kubeconfig;
 
-/// Creates the first server's keys, the cluster's tokens and the administrator's kubeconfig.
+/// Writes the administrator's kubeconfig. Creates the first server's keys and the cluster's tokens unless they exist.
 ///
 /// # Errors
 /// Fails if a file cannot be written.
@@ -19,9 +19,11 @@ pub fn create(cluster: &mut Cluster) -> Result<()> {
         &cluster.host_dir(first_server),
         clock::ca_creation_time(SystemClock::default(), cluster_clock),
     )?;
-    cluster.server_token = JoinToken::generate(keys.server_ca.der())?.to_string();
-    cluster.agent_token = JoinToken::generate(keys.server_ca.der())?.to_string();
-    let (name, server) = (format!("kybern-{}", cluster.name), format!("https://127.0.0.1:{}", cluster.api_port));
+    if cluster.server_token.is_empty() {
+        cluster.server_token = JoinToken::generate(keys.server_ca.der())?.to_string();
+        cluster.agent_token = JoinToken::generate(keys.server_ca.der())?.to_string();
+    }
+    let (name, server) = (cluster.context_name(), cluster.api_url());
     kubeconfig::create(&cluster.kubeconfig(), &name, &server, &keys, cluster_clock.now())
 }
 

@@ -3,7 +3,7 @@
 //! socket and receives one line in response.
 
 use super::cluster::Cluster;
-use super::{host, load_balancer, node_ports};
+use super::{host, image_cache, node_ports, outside, owner, ports};
 use anyhow::{Context, Result, anyhow};
 use kybern_supervise::{catch_panic, restart_on_panic, restart_until_cancelled};
 use kybern_support::clock;
@@ -93,14 +93,14 @@ type HostCommand = (HostOp, Option<String>, oneshot::Sender<u32>);
 /// Runs the daemon until a request or SIGTERM stops it.
 ///
 /// # Errors
-/// Fails if the socket or the load balancer's port cannot be bound.
+/// Fails if the socket or a port cannot be bound, or if outside access cannot be set up.
 pub async fn run(cluster: Cluster) -> Result<()> {
     let cancel = CancellationToken::new();
     std::fs::create_dir_all(cluster.run_dir())?;
     let _ = std::fs::remove_file(cluster.daemon_socket());
-    let listener = UnixListener::bind(cluster.daemon_socket()).context("cannot bind the daemon's socket")?;
     let cluster = Arc::new(cluster);
-    let load_balancer_task = load_balancer::start(&cluster, cancel.clone()).await?;
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    ports::start(&cluster, &cancel)?;
     let mut hosts = BTreeMap::new();
     let failures = Arc::<FailureCounts>::default();
     let mut tasks = tokio::task::JoinSet::new();
@@ -123,7 +123,14 @@ pub async fn run(cluster: Cluster) -> Result<()> {
             }
         }
     }));
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    tokio::spawn(catch_panic("dev-owner", owner::delete_after_exit(cluster.clone())));
+    // The hosts are already starting, because they need no outside access for that.
+    if cluster.outside_access {
+        tasks.spawn(outside::start(cluster.clone(), cancel.clone()).await?);
+        tokio::spawn(catch_panic("dev-image-cache", image_cache::keep_filling(cluster.clone())));
+    }
+    // The socket comes last, because it tells `kybern dev create` that the daemon has started.
+    let listener = UnixListener::bind(cluster.daemon_socket()).context("cannot bind the daemon's socket")?;
     loop {
         tokio::select! {
             accepted = listener.accept() => {
@@ -136,7 +143,6 @@ pub async fn run(cluster: Cluster) -> Result<()> {
         }
     }
     while tasks.join_next().await.is_some() {}
-    load_balancer_task.await.ok();
     let _ = std::fs::remove_file(cluster.daemon_socket());
     Ok(())
 }

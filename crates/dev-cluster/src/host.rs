@@ -1,15 +1,21 @@
 //! Starts the program that a dev cluster's host runs: an ordinary `kybern server` or `kybern agent` in the host's
-//! network namespace.
+//! network namespace, with the host's name as its host name.
 
 use super::cluster::{Cluster, Host, Role};
+use crate::{cleanup, image_cache, net, outside, runtime};
 use anyhow::{Context, Result};
+use kybern_node_agent::teardown::teardown;
 use kybern_node_network::net::netns;
 use kybern_support::clock;
 use kybern_support::defaults;
 use kybern_upgrade::PROGRAM_VARIABLE;
+use nix::sched::{CloneFlags, unshare};
 use std::path::Path;
 use std::process::Stdio;
 use tokio::process::{Child, Command};
+
+/// The name of the file with registry settings in a node's directory.
+pub const REGISTRIES_FILE: &str = "registries.yaml";
 
 /// Returns the command-line arguments for a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
@@ -31,7 +37,9 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     match host.role {
         Role::Server => {
             add_flag("token", cluster.server_token.clone());
-            add_flag("agent-token", cluster.agent_token.clone());
+            if is_first_server {
+                add_flag("agent-token", cluster.agent_token.clone());
+            }
             add_flag("tls-san", "127.0.0.1".into());
             add_flag("vip", cluster.vip().to_string());
             add_flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
@@ -47,13 +55,21 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             // All hosts share this machine's file system, but each node needs its own plugin directory.
             add_flag("kubelet-root-dir", cluster.kubelet_dir(host).display().to_string());
             add_flag("cgroup-root", cluster.cgroup(host));
-            // The hosts have no access to other networks: queries to outside servers could only time out.
-            add_flag("upstream-dns", "none".into());
+            if cluster.outside_access {
+                add_flag("image-cache-dir", image_cache::dir().display().to_string());
+                // This flag is a list, so the user's servers would be added instead of replacing this one.
+                if !cluster.extra_args.node.iter().any(|argument| argument.starts_with("--upstream-dns")) {
+                    add_flag("upstream-dns", cluster.bridge_address().to_string());
+                }
+            } else {
+                // Queries to outside servers could only time out.
+                add_flag("upstream-dns", "none".into());
+            }
             // The disk is shared with the rest of the machine, so high disk usage must neither evict pods nor remove
             // images that were imported from archives.
             add_flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
             add_flag("image-gc-high-threshold", "100".into());
-            add_flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
+            add_flag("private-registry", cluster.host_dir(host).join(REGISTRIES_FILE).display().to_string());
             args.insert(0, "agent".into());
             args.extend_from_slice(&cluster.extra_args.node);
         }
@@ -70,21 +86,44 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     let dir = cluster.host_dir(host);
     std::fs::create_dir_all(&dir)?;
     std::fs::create_dir_all(cluster.host_run_dir(host))?;
+    if host.role == Role::Node && !dir.join(REGISTRIES_FILE).exists() {
+        std::fs::write(dir.join(REGISTRIES_FILE), "")?;
+    }
     let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
     // `kybern upgrade` installs each host's new binary at this path.
     let installed_binary = dir.join("kybern");
     let mut command = Command::new(newer_binary(&installed_binary, &std::env::current_exe()?));
     command.env(PROGRAM_VARIABLE, installed_binary);
+    if cluster.outside_access {
+        command.envs(outside::http_proxy::host_environment(cluster));
+    }
     if let Some(offset) = clock_offset {
         command.env(clock::OFFSET_VARIABLE, offset);
     }
     command.args(arguments(cluster, host)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-    let runtime = tokio::runtime::Handle::current();
+    spawn_on_host(cluster, host, command)
+}
+
+/// Starts a program in a host's network namespace.
+pub fn spawn_on_host(cluster: &Cluster, host: &Host, mut command: Command) -> Result<Child> {
+    let (runtime, host_name) = (tokio::runtime::Handle::current(), host.name.clone());
     netns::run_in(&netns::path(&cluster.netns(host)), move || {
         let _entered = runtime.enter();
+        unshare(CloneFlags::CLONE_NEWUTS)?;
+        nix::unistd::sethostname(host_name)?;
         command.spawn()
     })
     .with_context(|| format!("cannot start the program for host {}", host.name))
+}
+
+/// Removes the containers, mounts and network of a stopped host, as a power failure would.
+pub fn poweroff(cluster: &Cluster, host: &Host) -> Result<()> {
+    let cgroup = format!("/{}", cluster.cgroup(host));
+    let teardown_result = runtime()?.block_on(teardown(&cluster.node_paths(host), &cgroup));
+    // The host leaves the network even after an error. Its run directory stays then, because it may contain mounts.
+    let network_result = net::remove_host(cluster, host);
+    teardown_result?;
+    cleanup::remove_tree(&cluster.host_run_dir(host)).and(network_result)
 }
 
 /// Returns the binary that was modified last, so that a new build takes precedence over an earlier upgrade.
@@ -122,6 +161,7 @@ mod tests {
             command_line("server-1").starts_with("server ") && command_line("server-1").ends_with("--cluster-init")
         );
         assert!(!command_line("server-1").contains("--server "));
+        assert_eq!(["server-1", "server-2"].map(|name| command_line(name).contains("--agent-token")), [true, false]);
         assert!(
             command_line("server-2").contains("--server https://10.89.0.11:6443")
                 && !command_line("server-2").contains("cluster-init")

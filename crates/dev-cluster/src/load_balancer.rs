@@ -1,17 +1,12 @@
-//! Makes the cluster's API available on 127.0.0.1. Balances TCP connections over the running servers, which terminate
-//! TLS themselves.
+//! Balances TCP connections over the hosts that accept them. The hosts terminate TLS themselves.
 
-use super::cluster::Cluster;
-use anyhow::{Context, Result};
 use kybern_supervise::{catch_panic, restart_on_panic};
-use kybern_support::defaults;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for connecting to a server, after which the next one is tried.
@@ -43,19 +38,6 @@ impl Balancer {
         }
         None
     }
-}
-
-/// Binds the API port of the cluster and forwards connections until `cancel` is cancelled.
-///
-/// # Errors
-/// Fails if the port is in use.
-pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinHandle<()>> {
-    let address = SocketAddr::from(([127, 0, 0, 1], cluster.api_port));
-    let listener = TcpListener::bind(address)
-        .await
-        .with_context(|| format!("cannot listen on {address}; another program uses it: find it with `ss -ltnp`"))?;
-    let targets = cluster.servers().map(|h| SocketAddr::from((h.address, defaults::API_PORT))).collect();
-    Ok(tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel)))
 }
 
 /// Forwards the connections that a listener accepts until `cancel` is cancelled, which also closes open connections.

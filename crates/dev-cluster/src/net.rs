@@ -1,6 +1,6 @@
 //! The network of a dev cluster. Each host is a network namespace that is connected to a bridge, and the bridge is in a
-//! namespace of its own. The real machine has one interface in this network; nothing is forwarded to its other
-//! interfaces.
+//! namespace of its own. The real machine has one interface in this network. It forwards packets only for
+//! clusters with [outside access](crate::outside).
 
 use super::cluster::{Cluster, Host};
 use anyhow::{Context, Result};
@@ -19,13 +19,13 @@ const MTU: u32 = 1500;
 pub fn up(cluster: &Cluster) -> Result<()> {
     let bridge_netns = cluster.bridge_netns();
     netns::create(&bridge_netns).context("cannot create a network namespace (root is needed)")?;
-    let gateway = cluster.gateway();
+    let address = cluster.bridge_address();
     in_netns(&bridge_netns, move || async move {
         disable_bridge_netfilter();
         let links = Links::open()?;
         links.set_up("lo").await?;
         links.add_bridge(BRIDGE).await?;
-        links.add_address(BRIDGE, IpAddr::V4(gateway), 24).await
+        links.add_address(BRIDGE, IpAddr::V4(address), 24).await
     })?;
     attach_to_bridge(cluster, "machine", None)?;
     for host in &cluster.hosts {
@@ -33,6 +33,17 @@ pub fn up(cluster: &Cluster) -> Result<()> {
         attach_to_bridge(cluster, &host.name, Some(host))?;
     }
     Ok(())
+}
+
+/// Returns the names of the cluster's namespaces, including those that an interrupted update has left behind.
+pub fn namespaces(cluster: &Cluster) -> Vec<String> {
+    let prefixes = ["server", "node"].map(|role| format!("kybern-{}-{role}-", cluster.name));
+    let entries = std::fs::read_dir(netns::NETNS_DIR).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names
+        .filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+        .chain([cluster.bridge_netns()])
+        .collect()
 }
 
 /// Stops the current namespace's bridges from passing each frame through netfilter, which has no rules there.
@@ -50,10 +61,9 @@ fn disable_bridge_netfilter() {
 pub fn down(cluster: &Cluster) -> Result<()> {
     let link = cluster.machine_link();
     in_machine_netns(move || async move { Links::open()?.delete(&link).await })?;
-    for host in &cluster.hosts {
-        netns::delete(&cluster.netns(host))?;
+    for name in namespaces(cluster) {
+        netns::delete(&name)?;
     }
-    netns::delete(&cluster.bridge_netns())?;
     Ok(())
 }
 
@@ -113,6 +123,7 @@ fn attach_to_bridge(cluster: &Cluster, name: &str, host: Option<&Host>) -> Resul
     let configure = move || configure_link(host_link, address, ipv6, gateway);
     match host {
         Some(host) => in_netns(&cluster.netns(host), configure),
+        None if cluster.outside_access => in_machine_netns(configure),
         None => {
             in_machine_netns(configure)?;
             disable_forwarding(&cluster.machine_link())

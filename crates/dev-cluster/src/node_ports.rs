@@ -1,11 +1,9 @@
-//! Makes the node port of every Service available on 127.0.0.1.
+//! Makes the node port of every Service available on the machine.
 
 use super::cluster::Cluster;
 use super::load_balancer::{Balancer, forward};
 use anyhow::Result;
-use kybern_client::http::HttpTransport;
 use kybern_client::informer_factory::SharedInformerFactory;
-use kybern_client::kubeconfig::Kubeconfig;
 use kybern_client::store::{Delta, Item};
 use kybern_client::transport::Resource;
 use serde::Deserialize;
@@ -43,8 +41,7 @@ struct Port {
 /// # Errors
 /// Fails if the cluster's kubeconfig is invalid.
 pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) -> Result<()> {
-    let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
-    let transport = Arc::new(HttpTransport::new(connection)?);
+    let transport = crate::api::connect(&cluster)?;
     let services =
         SharedInformerFactory::new(transport, HashMap::new(), cancel.clone()).all(&Resource::new("", "v1", "services"));
     let mut deltas = services.subscribe();
@@ -53,7 +50,7 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     while let Some(Some(delta)) = cancel.run_until_cancelled(deltas.recv()).await {
         listeners.apply(&delta, |port, stop| {
             let targets = nodes.iter().map(|address| SocketAddr::from((*address, port))).collect();
-            tokio::spawn(listen(port, Balancer::new(targets), stop));
+            tokio::spawn(listen((cluster.listen_address(), port).into(), Balancer::new(targets), stop));
         });
     }
     Ok(())
@@ -93,18 +90,18 @@ impl Listeners {
 }
 
 /// Forwards a port to the nodes until `stop` is cancelled. If the port is in use, waits until it is free.
-async fn listen(port: u16, balancer: Balancer, stop: CancellationToken) {
-    let Some(listener) = stop.run_until_cancelled(bind_when_free(port)).await else { return };
+async fn listen(address: SocketAddr, balancer: Balancer, stop: CancellationToken) {
+    let Some(listener) = stop.run_until_cancelled(bind_when_free(address)).await else { return };
     forward(listener, Arc::new(balancer), stop).await;
 }
 
-async fn bind_when_free(port: u16) -> TcpListener {
+async fn bind_when_free(address: SocketAddr) -> TcpListener {
     let mut has_warned = false;
     loop {
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
+        match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(_) if has_warned => {}
-            Err(e) => tracing::warn!(port, "cannot forward the node port from 127.0.0.1: {e}"),
+            Err(e) => tracing::warn!(%address, "cannot forward the node port: {e}"),
         }
         has_warned = true;
         tokio::time::sleep(BIND_RETRY_DELAY).await;

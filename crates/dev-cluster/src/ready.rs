@@ -1,4 +1,4 @@
-//! Waits until every server is ready and every node is Ready, and prints the progress.
+//! Waits until every server is ready and every node is Ready.
 
 use super::cluster::{Cluster, Host};
 use super::daemon::{self, HostOp};
@@ -8,13 +8,14 @@ use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::kubeconfig::Kubeconfig;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::Resource;
+use kybern_node_agent::runtime::Runtime;
 use kybern_node_agent::tail::tail;
+use kybern_node_runtime::cri;
 use kybern_support::defaults;
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for each of the two waits: first for the servers, then for the nodes. Long enough for the first start on a
@@ -29,13 +30,12 @@ const MAX_FAILED_STARTS: u32 = 3;
 /// Number of bytes at the end of a log that are searched for errors.
 const LOG_TAIL_BYTES: u64 = 8 << 10;
 
-/// Waits until the cluster is ready.
+/// Waits until the cluster is ready, and calls `report` with each milestone.
 ///
 /// # Errors
-/// Fails after the timeout. The error names the hosts that are not ready, and the path of their logs.
-pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
+/// Fails after the timeout, or if a host's program keeps failing.
+pub async fn wait(cluster: &Cluster, report: impl Fn(&str)) -> Result<()> {
     let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
-    let report = |milestone: &str| println!("  {milestone} after {:.2} s", started.elapsed().as_secs_f64());
     let servers = futures::future::join_all(cluster.servers().map(|host| wait_for_server(host, &connection)));
     with_timeout(cluster, "the servers", servers).await?;
     report("all servers ready");
@@ -46,10 +46,11 @@ pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     let cancel = CancellationToken::new();
     let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
     let nodes = informers.all(&Resource::new("", "v1", "nodes"));
-    let names: Vec<NamespacedName> = cluster.nodes().map(|host| NamespacedName::new("", host.name.as_str())).collect();
-    let result =
-        with_timeout(cluster, "the nodes", nodes.wait_until(|store| names.iter().all(|name| is_ready(store, name))))
-            .await;
+    let all_ready = async {
+        nodes.wait_until(|store| cluster.nodes().all(|host| is_ready(store, host))).await;
+        futures::future::join_all(cluster.nodes().map(|host| wait_for_runtime(cluster, host))).await;
+    };
+    let result = with_timeout(cluster, "the nodes", all_ready).await;
     cancel.cancel();
     result?;
     report("all nodes ready");
@@ -61,18 +62,23 @@ async fn with_timeout<T>(cluster: &Cluster, description: &str, work: impl Future
         output = tokio::time::timeout(READY_TIMEOUT, work) => output,
         host = wait_for_crash_loop(cluster) => {
             let error = last_error(cluster, &host).unwrap_or_else(|| "its log contains no error".to_owned());
-            bail!("the program on {host} keeps failing: {error}; see {}/{host}/kybern.log", cluster.dir().display())
+            bail!("the program on {host} keeps failing: {error}")
         }
     };
-    match result {
-        Ok(output) => Ok(output),
-        Err(_) => {
-            bail!(
-                "{description} are not ready after {} s; see {}/*/kybern.log",
-                READY_TIMEOUT.as_secs(),
-                cluster.dir().display()
-            )
+    result.ok().with_context(|| format!("{description} are not ready after {} s", READY_TIMEOUT.as_secs()))
+}
+
+/// Waits until a node's own containerd serves requests. After a restart, the Node is still Ready from its last run.
+pub(crate) async fn wait_for_runtime(cluster: &Cluster, host: &Host) {
+    let paths = cluster.node_paths(host);
+    let is_external = cluster.extra_args.node.iter().any(|argument| argument.starts_with("--runtime-endpoint"));
+    while !is_external && paths.containerd_root().exists() {
+        if let Ok(channel) = cri::channel(&paths.containerd_socket())
+            && cri::CriClient::new(channel).status().await.is_ok()
+        {
+            return;
         }
+        tokio::time::sleep(READYZ_INTERVAL).await;
     }
 }
 
@@ -126,7 +132,8 @@ struct Condition {
     status: String,
 }
 
-fn is_ready(nodes: &Store, name: &NamespacedName) -> bool {
-    let node = nodes.get(name).and_then(|item| item.object.deserialize::<Node>().ok()).unwrap_or_default();
+fn is_ready(nodes: &Store, host: &Host) -> bool {
+    let name = NamespacedName::new("", host.name.as_str());
+    let node = nodes.get(&name).and_then(|item| item.object.deserialize::<Node>().ok()).unwrap_or_default();
     node.status.conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }

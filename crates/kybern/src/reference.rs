@@ -9,7 +9,7 @@ use kybern_support::kubeconfig;
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 const PAGE: &str = "../../docs/reference/configuration.md";
@@ -49,7 +49,11 @@ fn type_of(arg: &Arg) -> String {
     }
     let parser = arg.get_value_parser();
     if let Some(values) = parser.possible_values() {
-        return values.map(|value| format!("`{}`", value.get_name())).collect::<Vec<_>>().join(", ");
+        return values
+            .filter(|value| !value.is_hide_set())
+            .map(|value| format!("`{}`", value.get_name()))
+            .collect::<Vec<_>>()
+            .join(", ");
     }
     let types = [
         ("string", TypeId::of::<String>()),
@@ -62,6 +66,7 @@ fn type_of(arg: &Arg) -> String {
         ("number", TypeId::of::<u64>()),
         ("number", TypeId::of::<usize>()),
         ("IP address", TypeId::of::<IpAddr>()),
+        ("IP address", TypeId::of::<Ipv4Addr>()),
         ("address:port", TypeId::of::<SocketAddr>()),
         ("address:port", TypeId::of::<SocketAddrV4>()),
         ("network", TypeId::of::<ipnet::Ipv4Net>()),

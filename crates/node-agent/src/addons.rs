@@ -6,6 +6,7 @@ use crate::runtime::containerd_config;
 use kybern_node_images::credential_providers::CredentialProviders;
 
 pub use crate::runtime::containerd_config::ContainerdSettings;
+pub use kybern_node_images::blob_cache::BlobCache;
 pub use kybern_node_images::credential_providers::ProviderPaths;
 pub use kybern_node_network::NetworkOptions;
 pub use kybern_node_network::cni::PluginDirs;
@@ -19,6 +20,8 @@ pub struct AddonSettings {
     pub network: NetworkOptions,
     /// The location of the image credential providers, if there are any.
     pub credential_providers: Option<ProviderPaths>,
+    /// The image content that is tried before other nodes and registries.
+    pub image_cache: Option<BlobCache>,
 }
 
 impl AddonSettings {

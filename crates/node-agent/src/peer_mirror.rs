@@ -7,6 +7,8 @@
 //! Each Node's status shows which images it has. A server relays the content over the reverse stream of such a node.
 //! Direct connections between nodes would be faster, but would need a port on every node and fail behind NAT.
 //! The node that has the content checks in containerd's labels that it comes from the requested repository.
+//!
+//! The nodes of dev clusters look in their machine's [`BlobCache`] first.
 
 use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::error::Result;
@@ -16,6 +18,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use kybern_client::informer::Informer;
+use kybern_node_images::blob_cache::BlobCache;
 use kybern_node_images::loopback_server::{LoopbackServer, Reply, empty_reply};
 use kybern_wire::node::node_client::NodeClient;
 use kybern_wire::node::{BlobChunk, BlobRequest};
@@ -27,7 +30,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::io::AsyncSeekExt;
 use tokio::time::{Instant, timeout};
+use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of nodes that are tried for one blob.
@@ -38,6 +43,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node is skipped after a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
+/// The number of bytes that are read from a cached blob at a time.
+const CACHE_CHUNK_SIZE: usize = 256 << 10;
 
 /// The mirror's listener. It is bound early because containerd's configuration contains its address.
 #[derive(Debug)]
@@ -59,6 +66,8 @@ pub struct Peers {
     pub api: ApiConnection,
     /// The informer for Nodes, whose status lists their images.
     pub nodes: Arc<Informer>,
+    /// The content that earlier nodes on this machine have pulled.
+    pub cache: Option<BlobCache>,
 }
 
 /// A requested blob.
@@ -156,6 +165,9 @@ struct BlobFinder {
 impl BlobFinder {
     /// Returns the blob's size and its bytes starting at the requested offset. None if no node has it.
     async fn find(&self, lookup: &BlobLookup) -> Option<(u64, Chunks)> {
+        if let Some(cached) = self.open_cached(lookup).await {
+            return Some(cached);
+        }
         let request_index = self.next_index.fetch_add(1, Ordering::Relaxed);
         let mut nodes = self.nodes_with_image(&lookup.repository);
         if !nodes.is_empty() {
@@ -174,6 +186,14 @@ impl BlobFinder {
             }
         }
         None
+    }
+
+    async fn open_cached(&self, lookup: &BlobLookup) -> Option<(u64, Chunks)> {
+        let path = self.peers.cache.as_ref()?.path(&lookup.repository, &lookup.digest)?;
+        let mut file = tokio::fs::File::open(path).await.ok()?;
+        let size = file.metadata().await.ok()?.len();
+        file.seek(io::SeekFrom::Start(lookup.offset)).await.ok()?;
+        Some((size, Box::pin(ReaderStream::with_capacity(file, CACHE_CHUNK_SIZE))))
     }
 
     fn mark_failed(&self, node: String, reason: &str) {

@@ -70,7 +70,13 @@ fn runtime_processes(paths: &Paths) -> Vec<i32> {
         is_containerd && arguments.any(|a| node_paths.iter().any(|path| a == path.as_os_str().as_encoded_bytes()))
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(belongs_to_node).collect()
+    let pids = entries.filter_map(|e| e.file_name().to_str()?.parse().ok());
+    pids.filter(belongs_to_node).filter(|pid| shares_pid_namespace(*pid)).collect()
+}
+
+/// Returns false for a process in another container, where the same paths belong to another node.
+pub fn shares_pid_namespace(pid: i32) -> bool {
+    std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok() == std::fs::read_link("/proc/self/ns/pid").ok()
 }
 
 /// Kills the processes that `list` returns, and waits until they and the `killed` ones have exited. It lists again

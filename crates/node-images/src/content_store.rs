@@ -41,6 +41,13 @@ impl ContentStore {
         Ok(self.info(digest).await?.is_some_and(|info| has_source(&info, repository)))
     }
 
+    /// Returns the repositories from which a blob was pulled, without the ports of their registries.
+    pub(crate) async fn repositories(&self, digest: &str) -> Result<Vec<String>> {
+        let labels = self.info(digest).await?.unwrap_or_default().labels;
+        let sources = labels.iter().filter_map(|(key, paths)| Some((key.strip_prefix(SOURCE_LABEL_PREFIX)?, paths)));
+        Ok(sources.flat_map(|(host, paths)| paths.split(',').map(move |path| format!("{host}/{path}"))).collect())
+    }
+
     async fn info(&self, digest: &str) -> Result<Option<pb::Info>> {
         let result = self.client().info(namespaced_request(pb::InfoRequest { digest: digest.into() })).await;
         match result {

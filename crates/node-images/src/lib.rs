@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod archive_dir;
+pub mod blob_cache;
 pub mod content_store;
 pub mod credential_providers;
 pub mod credentials;

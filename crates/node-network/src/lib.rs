@@ -31,6 +31,8 @@ mod slice_index;
 mod teardown;
 
 pub use connection::ClusterConnection;
+pub use firewall::iptables_programs;
 pub use network::{NetworkConfig, NetworkOptions, NodeNetwork};
+pub use nft::{NftError, NftTable};
 pub use proxy::ProxyHealth;
 pub use teardown::remove_network;

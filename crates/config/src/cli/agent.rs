@@ -92,6 +92,9 @@ pub struct AgentArgs {
     #[arg(long)]
     #[arg(help = defaults::help("File with registry mirrors, CAs and credentials", defaults::REGISTRIES_FILE))]
     pub private_registry: Option<PathBuf>,
+    /// Image cache of `kybern dev`, in which image sharing looks for layers before it asks other nodes
+    #[arg(long, value_name = "DIR")]
+    pub image_cache_dir: Option<PathBuf>,
     /// File with a CredentialProviderConfig as for the kubelet, or a directory of such files
     #[arg(long, value_name = "PATH")]
     pub image_credential_provider_config: Option<PathBuf>,

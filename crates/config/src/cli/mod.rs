@@ -3,6 +3,7 @@
 mod agent;
 mod bench;
 mod cluster;
+mod dev;
 mod envtest;
 mod history;
 mod machine;
@@ -15,6 +16,7 @@ pub use bench::{BenchCommand, HollowArgs, RuntimeArgs, TrafficCommand};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 pub use cluster::{ConsoleArgs, StatusArgs, SupportBundleArgs, UpgradeArgs};
+pub use dev::{DevClusterArgs, DevCommand, DevCreateArgs, DevExtraArgs, DevHostArgs, DevSettings};
 pub use envtest::{EnvtestCommand, EnvtestRunArgs};
 pub use history::{HistoryArgs, OutputFormat};
 use kybern_support::defaults;
@@ -147,90 +149,6 @@ impl Command {
         // `snapshot diff` follows diff(1), which exits with 1 for differences and 2 for errors.
         if matches!(self, Self::Snapshot(SnapshotCommand::Diff(_))) { 2 } else { 1 }
     }
-}
-
-/// Selects a dev cluster.
-#[derive(Debug, Args, Clone)]
-pub struct DevClusterArgs {
-    /// Name of the cluster
-    #[arg(long, default_value = "dev")]
-    pub name: String,
-}
-
-/// Selects a host of a dev cluster.
-#[derive(Debug, Args, Clone)]
-pub struct DevHostArgs {
-    /// Host, for example server-1
-    pub host: String,
-    /// The host's cluster.
-    #[command(flatten)]
-    pub cluster: DevClusterArgs,
-}
-
-/// `kybern dev`
-#[derive(Debug, Subcommand)]
-pub enum DevCommand {
-    /// Create a cluster, or start an existing one
-    Create {
-        /// Number of servers
-        #[arg(long, default_value_t = 3)]
-        servers: usize,
-        /// Number of nodes
-        #[arg(long, default_value_t = 2)]
-        nodes: usize,
-        /// The cluster to create.
-        #[command(flatten)]
-        cluster: DevClusterArgs,
-        /// Don't wait until everything is ready
-        #[arg(long)]
-        no_wait: bool,
-        /// Additional arguments for the servers and agents.
-        #[command(flatten)]
-        extra: DevExtraArgs,
-    },
-    /// Delete a cluster and all its data
-    Delete(DevClusterArgs),
-    /// List clusters and their hosts
-    List,
-    /// Print the path of the kubeconfig
-    Kubeconfig(DevClusterArgs),
-    /// Stop a host's server or agent. Without a host, stop the whole cluster until the next `create`
-    Stop {
-        /// Host, for example server-1
-        host: Option<String>,
-        /// The host's cluster.
-        #[command(flatten)]
-        cluster: DevClusterArgs,
-    },
-    /// Start a host's stopped server or agent
-    Start(DevHostArgs),
-    /// Kill a host's server or agent with SIGKILL; it is restarted automatically
-    Kill(DevHostArgs),
-    /// Simulate a power failure: remove a host's containers, mounts and network, but keep its disk. Use `start` to turn
-    /// it on
-    Poweroff(DevHostArgs),
-    /// Disconnect a host from the network
-    Cut(DevHostArgs),
-    /// Reconnect a host to the network
-    Heal(DevHostArgs),
-    /// Run the background process of a cluster
-    #[command(hide = true)]
-    Daemon(DevClusterArgs),
-}
-
-/// Additional arguments for the servers and agents of a dev cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Args, serde::Serialize, serde::Deserialize)]
-pub struct DevExtraArgs {
-    /// Additional argument for every server; may be given several times
-    #[arg(long = "server-arg", value_name = "ARGUMENT", allow_hyphen_values = true)]
-    pub server: Vec<String>,
-    /// Additional argument for every node's agent, for example --node-arg=--offline-restart; may be given several times
-    #[arg(long = "node-arg", value_name = "ARGUMENT", allow_hyphen_values = true)]
-    pub node: Vec<String>,
-    /// Give hosts, pods and Services IPv6 addresses as well
-    #[arg(long)]
-    #[serde(default)]
-    pub dual_stack: bool,
 }
 
 /// `kybern image`

@@ -4,7 +4,6 @@ use anyhow::{Context, Result, bail};
 use kybern_config::cli::{ImageCommand, ImageNodeArgs};
 use kybern_dev_cluster::cluster::{Cluster, Host};
 use kybern_dev_cluster::ready::last_error;
-use kybern_node_agent::config::Paths;
 use kybern_node_agent::runtime::Runtime;
 use kybern_node_images::archive;
 use kybern_node_images::import::Importer;
@@ -46,7 +45,7 @@ fn selected_nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
     }
     let cluster = Cluster::load_existing(&args.cluster.name)?;
     let node = |host: &Host| {
-        let socket = Paths::new(&cluster.host_dir(host), &cluster.host_run_dir(host)).containerd_socket();
+        let socket = cluster.node_paths(host).containerd_socket();
         Node { name: host.name.clone(), socket, last_error: last_error(&cluster, &host.name) }
     };
     let nodes: Vec<Node> = cluster.nodes().map(node).collect();

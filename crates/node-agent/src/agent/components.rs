@@ -370,7 +370,8 @@ impl Agent {
     ) {
         if let Some(mirror) = components.mirror.take() {
             let (node, connect) = (self.config.name.clone(), components.connect.clone());
-            let peers = Peers { node, connect, api: components.api.clone(), nodes: nodes.clone() };
+            let cache = self.config.addons.image_cache.clone();
+            let peers = Peers { node, connect, api: components.api.clone(), nodes: nodes.clone(), cache };
             tasks.spawn_once("peer-mirror", mirror.run(peers, tasks.cancel.clone()));
         }
         if let Some(importer) = engine.importer() {

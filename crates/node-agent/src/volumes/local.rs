@@ -65,8 +65,11 @@ fn resolve_path(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSo
             "MountVolume.NodeAffinity check failed for volume {name:?} : no matching NodeSelectorTerms"
         )));
     }
-    if annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume_dir(paths, name).is_some_and(|dir| dir == path) {
-        ownership::create_shared_dir(&path, None)?;
+    match volume_dir(paths, name).filter(|_| annotation(PROVISIONED_BY) == Some(PROVISIONER)) {
+        Some(dir) if dir == path => ownership::create_shared_dir(&path, None)?,
+        // The node's storage directory was copied or moved, but the path in a PersistentVolume cannot change.
+        Some(dir) if path.ends_with(Path::new("storage").join(name)) && dir.is_dir() => return Ok(dir),
+        _ => {}
     }
     if path.exists() { Ok(path) } else { Err(Error::Setup(format!("path {:?} does not exist", source.path))) }
 }

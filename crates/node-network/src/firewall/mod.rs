@@ -152,7 +152,7 @@ async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
 /// Returns the iptables programs that have rules for an IP family: `iptables` if `has_nftables_rules` is true, and
 /// `iptables-legacy` if there are legacy rules, which nft does not show. A program without rules is left out, because
 /// running it may create empty chains.
-fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static str> {
+pub fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static str> {
     let (program, legacy_program, legacy_tables_file) = match family {
         IpFamily::V4 => ("iptables", "iptables-legacy", "/proc/thread-self/net/ip_tables_names"),
         IpFamily::V6 => ("ip6tables", "ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names"),

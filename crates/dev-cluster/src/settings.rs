@@ -1,0 +1,166 @@
+//! Combines the flags and the configuration file, and applies them to a cluster's definition.
+
+use crate::cluster::Cluster;
+use crate::host;
+use crate::user_kubeconfig::UserKubeconfig;
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use kybern_config::cli::{Cli, DevSettings};
+use kybern_support::yaml::parse_yaml;
+use serde::Deserialize;
+use std::io::Read;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The only element of a list of ports or arguments that is explicitly empty.
+const NONE: &str = "none";
+
+/// The file of `--config`. Its keys are the names of the flags.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+struct ConfigFile {
+    name: Option<String>,
+    servers: Option<usize>,
+    nodes: Option<usize>,
+    isolated: Option<bool>,
+    dual_stack: bool,
+    api_port: Option<u16>,
+    port: Option<Vec<String>>,
+    listen_address: Option<Ipv4Addr>,
+    merge_kubeconfig: bool,
+    server_arg: Option<Vec<String>>,
+    node_arg: Option<Vec<String>>,
+}
+
+/// Returns the cluster's name, and the flags completed from the configuration file.
+pub fn resolve(mut flags: DevSettings) -> Result<(String, DevSettings)> {
+    let read = |path: &Path| read_file(path).with_context(|| format!("cannot read {}", path.display()));
+    let file = flags.config.as_deref().map(read).transpose()?.unwrap_or_default();
+    flags.servers = flags.servers.or(file.servers);
+    flags.nodes = flags.nodes.or(file.nodes);
+    flags.isolated = flags.isolated.or(file.isolated);
+    flags.api_port = flags.api_port.or(file.api_port);
+    flags.listen_address = flags.listen_address.or(file.listen_address);
+    flags.merge_kubeconfig = flags.merge_kubeconfig.or(file.merge_kubeconfig.then_some(None));
+    flags.extra.dual_stack |= file.dual_stack;
+    for (list, from_file) in [
+        (&mut flags.port, file.port),
+        (&mut flags.extra.server, file.server_arg),
+        (&mut flags.extra.node, file.node_arg),
+    ] {
+        if let Some(values) = from_file.filter(|_| list.is_empty()) {
+            *list = if values.is_empty() { vec![NONE.into()] } else { values };
+        }
+    }
+    Ok((flags.name.take().or(file.name).unwrap_or_else(|| "dev".into()), flags))
+}
+
+fn read_file(path: &Path) -> Result<ConfigFile> {
+    let text = std::io::read_to_string(std::fs::File::open(path)?.take(MAX_FILE_BYTES))?;
+    ensure!((text.len() as u64) < MAX_FILE_BYTES, "the file must be smaller than 1 MiB");
+    Ok(parse_yaml::<Option<ConfigFile>>(&text)?.unwrap_or_default())
+}
+
+/// Returns a cluster's definition with the given settings changed.
+pub fn apply(settings: &DevSettings, old: &Cluster) -> Result<Cluster> {
+    let mut new = old.clone();
+    new.resize(settings.servers.unwrap_or(old.servers().count()), settings.nodes.unwrap_or(old.nodes().count()))?;
+    new.outside_access = settings.isolated.map_or(old.outside_access, |isolated| !isolated);
+    new.api_port = settings.api_port.unwrap_or(old.api_port);
+    ensure!(new.api_port != 0, "--api-port 0: use a number from 1 to 65535");
+    new.listen_on_all_addresses = match settings.listen_address.unwrap_or(old.listen_address()) {
+        Ipv4Addr::LOCALHOST => false,
+        Ipv4Addr::UNSPECIFIED => true,
+        other => bail!("--listen-address {other}: use 127.0.0.1 or 0.0.0.0"),
+    };
+    if let Some(ports) = given(&settings.port) {
+        new.ports = Some(ports.iter().map(|port| port.parse()).collect::<Result<_>>()?);
+    }
+    new.extra_args.dual_stack |= settings.extra.dual_stack;
+    new.extra_args.server = given(&settings.extra.server).unwrap_or(&old.extra_args.server).to_vec();
+    new.extra_args.node = given(&settings.extra.node).unwrap_or(&old.extra_args.node).to_vec();
+    if new.extra_args != old.extra_args {
+        check_arguments(&new)?;
+    }
+    if let Some(path) = &settings.merge_kubeconfig {
+        let kubeconfig = UserKubeconfig::locate(path.as_deref())?;
+        if !new.user_kubeconfigs.contains(&kubeconfig) {
+            new.user_kubeconfigs.push(kubeconfig);
+        }
+    }
+    Ok(new)
+}
+
+/// Returns the values of a list, or None if the user has not set it.
+fn given(list: &[String]) -> Option<&[String]> {
+    match list {
+        [] => None,
+        [only] if only == NONE => Some(&[]),
+        values => Some(values),
+    }
+}
+
+fn check_arguments(cluster: &Cluster) -> Result<()> {
+    for (flag, host) in [("--server-arg", cluster.servers().next()), ("--node-arg", cluster.nodes().next())] {
+        let Some(host) = host else { continue };
+        if let Err(error) = Cli::try_parse_from(["kybern".into()].into_iter().chain(host::arguments(cluster, host))) {
+            bail!("{flag}: {}", error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: "));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if two definitions of a cluster differ in a setting that cannot change.
+pub fn check_immutable(old: &Cluster, new: &Cluster) -> Result<()> {
+    let setting = if old.servers().count() != new.servers().count() {
+        "--servers"
+    } else if old.outside_access != new.outside_access {
+        "--isolated (KYBERN_DEV_ISOLATED)"
+    } else if old.extra_args.dual_stack != new.extra_args.dual_stack {
+        "--dual-stack"
+    } else {
+        return Ok(());
+    };
+    bail!("cannot change {setting} of the existing cluster {}; delete it first, or choose another --name", old.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn define(file: &str, flags: DevSettings) -> Result<Cluster> {
+        let config = tempfile::NamedTempFile::new()?;
+        std::fs::write(&config, file)?;
+        let (name, settings) = resolve(DevSettings { config: Some(config.path().into()), ..flags })?;
+        let mut old = Cluster::plan(&name, 3, 2, &[])?;
+        (old.extra_args.server, old.extra_args.node) = (vec!["--debug".into()], vec!["--debug".into()]);
+        apply(&settings, &old)
+    }
+
+    #[test]
+    fn flags_override_the_file_and_other_settings_are_kept() {
+        let flags = DevSettings { nodes: Some(1), isolated: Some(true), ..DevSettings::default() };
+        let cluster =
+            define("name: shop\nnodes: 5\nisolated: false\nport: [8080:80, 443]\nnode-arg: []", flags).unwrap();
+        assert_eq!((cluster.name.as_str(), cluster.hosts.len(), cluster.outside_access), ("shop", 4, false));
+        assert_eq!(cluster.ports.unwrap(), ["8080:80", "443:443"].map(|port| port.parse().unwrap()));
+        assert_eq!((cluster.extra_args.server.len(), cluster.extra_args.node.len()), (1, 0));
+    }
+
+    #[test]
+    fn invalid_settings_are_named() {
+        for (file, expected) in [
+            ("kind: Cluster", "unknown field `kind`"),
+            ("nodes: 101", "at most 100 nodes"),
+            ("api-port: 0", "--api-port 0"),
+            ("port: [0]", "--port \"0\""),
+            ("port: [53/udp]", "--port \"53/udp\""),
+            ("listen-address: 10.0.0.1", "--listen-address"),
+            ("node-arg: [--unknown]", "--node-arg: unexpected argument '--unknown'"),
+        ] {
+            let error = format!("{:#}", define(file, DevSettings::default()).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! `kybern dev update`: restarts a cluster's servers and agents with other settings, while its containers keep running.
+
+use crate::cluster::{Cluster, Host};
+use crate::{api, cleanup, credentials, host, lifecycle, runtime, settings, user_kubeconfig};
+use anyhow::{Context, Result, anyhow, bail};
+use kybern_config::cli::DevSettings;
+use kybern_node_agent::teardown::unmount_below;
+use tokio::time::Instant;
+
+/// Changes a cluster's settings. If it does not start with them, it gets its previous settings back.
+pub fn update(settings: DevSettings, force: bool) -> Result<()> {
+    lifecycle::require_root()?;
+    let (name, settings) = settings::resolve(settings)?;
+    let _lock = Cluster::load_existing(&name)?.lock()?;
+    let mut old = Cluster::load_existing(&name)?;
+    old.owner = old.owner.filter(|owner| !owner.has_exited());
+    let mut new = settings::apply(&settings, &old)?;
+    settings::check_immutable(&old, &new)?;
+    lifecycle::preflight(&new)?;
+    let has_volumes = |node: &&Host| old.node_paths(node).local_volumes().read_dir().is_ok_and(|dir| dir.count() > 0);
+    if let Some(node) = removed_nodes(&old, &new).find(has_volumes).filter(|_| !force) {
+        bail!("cannot remove {}: it has persistent volumes; delete their claims first, or add --force", node.name);
+    }
+    if let Err(error) = restart(&old, &mut new) {
+        restart(&new, &mut old)
+            .and_then(|()| remove_nodes(&new, &old))
+            .map_err(|e| anyhow!("{error:#}; the previous settings fail too: {e:#}"))?;
+        bail!("{error:#}; the cluster runs with its previous settings");
+    }
+    remove_nodes(&old, &new)?;
+    user_kubeconfig::add_contexts(&new)
+}
+
+fn restart(old: &Cluster, new: &mut Cluster) -> Result<()> {
+    let started = Instant::now();
+    if lifecycle::is_running(old) {
+        lifecycle::stop(old)?;
+    }
+    new.save()?;
+    if old.api_port == new.api_port {
+        credentials::renew(new)?
+    } else {
+        credentials::create(new)?
+    }
+    lifecycle::start(new)?;
+    lifecycle::wait_until_ready(new, started)
+}
+
+fn removed_nodes<'a>(old: &'a Cluster, new: &Cluster) -> impl Iterator<Item = &'a Host> + use<'a> {
+    old.nodes().skip(new.nodes().count())
+}
+
+fn remove_nodes(old: &Cluster, new: &Cluster) -> Result<()> {
+    for node in removed_nodes(old, new) {
+        remove_node(new, node).with_context(|| format!("cannot remove {}", node.name))?;
+        println!("  {} is removed", node.name);
+    }
+    Ok(())
+}
+
+fn remove_node(cluster: &Cluster, node: &Host) -> Result<()> {
+    host::poweroff(cluster, node)?;
+    runtime()?.block_on(api::delete_node(cluster, node))?;
+    unmount_below(&[&cluster.host_dir(node)])?;
+    cleanup::remove_tree(&cluster.host_dir(node))
+}
