@@ -1,5 +1,6 @@
 #!/bin/sh
-# Entry point of the image: runs kybern with the container's arguments, after preparing the container for an agent.
+# Entry point of the image: runs kybern with the container's arguments, after preparing the container for an agent
+# or for a whole cluster (`dev run`).
 #
 # Docker mounts cgroups and kernel settings read-only in containers without full privileges. An agent must write to
 # them, so this script makes them writable. The option `systempaths=unconfined` would do part of that, but
@@ -33,4 +34,16 @@ prepare() {
 }
 
 if [ "${1:-}" = agent ]; then prepare; fi
+if [ "${1:-} ${2:-}" = "dev run" ]; then
+  prepare
+  # A container that is restarted must not find the sockets and pid files of its last run.
+  for path in /run/containerd /run/kybern /run/netns; do
+    mkdir -p $path
+    mount -t tmpfs -o mode=755 tmpfs $path
+  done
+  # A kubeconfig in a directory that is mounted at /root/.kube is written as that directory's owner.
+  chmod a+x /root
+  # Published ports arrive at the container's own address.
+  export KYBERN_DEV_LISTEN_ADDRESS="${KYBERN_DEV_LISTEN_ADDRESS:-0.0.0.0}"
+fi
 exec kybern "$@"
