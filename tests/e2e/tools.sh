@@ -8,7 +8,7 @@ provide KUBECTL recent_kubectl
 [ -n "${KUBECTL:-}" ] || die "every end-to-end test needs kubectl"
 # Debian 12's own client, 1.20, for old_client.rs.
 provide KUBECTL_OLD program_in kubectl debian_programs kubectl-debian kubernetes-client
-# For registry.rs.
+# For registry.rs and dev_clusters.rs.
 provide DOCKER_REGISTRY program_in docker-registry debian_programs docker-registry docker-registry
 # For etcd_migration.rs and etcdctl.rs.
 provide ETCD_PROGRAMS debian_programs etcd etcd-server etcd-client

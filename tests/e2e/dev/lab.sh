@@ -1,0 +1,145 @@
+# shellcheck shell=bash
+# Sourced in the repository's root directory by the tests of `kybern dev`. Runs the test again on a simulated machine
+# with its own network, processes, /etc, /run and /var/lib/kybern. Only there may a test turn isolation off.
+#
+#   the machine, 198.51.100.2 ── "outside", 203.0.113.1: DNS, https://registry.test and http://web.test
+#
+# The outside has no route to the clusters' networks. KYBERN, KUBECTL and DOCKER_REGISTRY select the programs.
+export KYBERN_DEV_ISOLATED=1
+# shellcheck source=/dev/null
+. deploy/env.sh
+KYBERN=${KYBERN:-${program_dir:?}/kybern} KUBECTL=$(kubectl_path)
+DOCKER_REGISTRY=${DOCKER_REGISTRY:-$KYBERN_CACHE/docker-registry/usr/bin/docker-registry}
+if [ "${1:-}" != --in-lab ]; then
+  [ -x "$DOCKER_REGISTRY" ] || die "docker-registry is missing; tests/e2e/run.sh installs it"
+  # This is not in /tmp, which may not support containerd's overlays.
+  scratch=$(mktemp -d /var/tmp/kybern-lab.XXXXXX)
+  trap 'rm -rf --one-file-system "$scratch"' EXIT
+  unshare --net --mount --pid --kill-child --mount-proc "tests/e2e/dev/${0##*/}" --in-lab "$scratch" "$@"
+  exit
+fi
+[[ $$ = 1 && -z $(ip route) ]] || die "--in-lab is only for the test's own namespaces"
+scratch=$2
+shift 2
+unset {HTTP,HTTPS,ALL,NO}_PROXY {http,https,all,no}_proxy KUBECONFIG SUDO_UID SUDO_GID
+export HOME=$scratch SSL_CERT_FILE=$scratch/ca.pem CURL_CA_BUNDLE=$scratch/ca.pem
+
+outside() { nsenter --net=/run/netns/outside "$@"; }
+kubectl() { command "$KUBECTL" --request-timeout 60s "$@"; }
+curl() { command curl --silent --show-error --fail --max-time 10 "$@"; }
+
+# Repeats a command until it succeeds: COMMAND...
+eventually() {
+  local deadline=$((SECONDS + 120))
+  until "$@" >"$scratch/attempt" 2>&1; do
+    [ $SECONDS -lt $deadline ] || die "timed out: $*: $(cat "$scratch/attempt")"
+    sleep 0.2
+  done
+}
+
+# Succeeds if a command succeeds and its output contains a text: TEXT COMMAND...
+prints() {
+  local output
+  if output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]]; then return; fi
+  echo "expected \"$1\" from ${*:2}: $output" >&2
+  return 1
+}
+
+# Succeeds if a command fails: COMMAND...
+fails() { if "$@"; then echo "expected a failure: $*" >&2 && return 1; fi; }
+
+# Creates a cluster and points kubectl to it: NAME FLAG...
+create() {
+  export KUBECONFIG=/var/lib/kybern/dev/$1/kubeconfig
+  "$KYBERN" dev create --name "$@"
+}
+
+# Starts a pod and waits until it is ready: NAME IMAGE FLAG...
+run_pod() {
+  eventually kubectl run "$1" --image "${@:2}"
+  kubectl wait --for condition=Ready --timeout 120s "pod/$1"
+}
+
+# Fetches a page from within a pod: POD HOST
+fetch() { kubectl exec "$1" -- timeout 5 wget -qO- "http://$2/"; }
+
+# Prints everything on the machine that a cluster may change.
+machine_state() {
+  nft --stateless list ruleset 2>/dev/null
+  grep . /proc/sys/net/ipv4/conf/*/forwarding
+  ip route
+  ls /run/netns
+  find /run /var/lib/kybern -mindepth 2 -maxdepth 2 -path '*/kybern/*' ! -name image-cache
+  grep -sE 'kybern|containerd|pause' /proc/[0-9]*/comm || true
+}
+remember_machine() { machine_state >"$scratch/state"; }
+machine_is_unchanged() { machine_state | diff "$scratch/state" -; }
+
+# Cgroups outlive the namespaces, so the clusters must be deleted.
+delete_clusters() {
+  local file
+  for file in /var/lib/kybern/dev/*/cluster.json; do
+    [ -e "$file" ] || continue
+    tail -n 15 "${file%/*}"/{daemon.log,*/kybern.log} || true
+    "$KYBERN" dev delete --name "$(basename "${file%/*}")"
+  done
+}
+
+create_machine() {
+  chmod 755 "$scratch"
+  mkdir -p "$scratch"/{data,etc,overlay} /var/lib/kybern
+  mount -t tmpfs tmpfs /run
+  mount --bind "$scratch/data" /var/lib/kybern
+  mount -t overlay overlay -o "lowerdir=/etc,upperdir=$scratch/etc,workdir=$scratch/overlay" /etc
+  rm -f /etc/resolv.conf
+  echo 'nameserver 203.0.113.1' >/etc/resolv.conf
+  echo 0 >/proc/sys/net/ipv4/ip_forward
+  ip link set lo up
+  add_neighbor outside 198.51.100
+  ip route add default via 198.51.100.1
+  outside ip address add 203.0.113.1/32 dev lo
+}
+
+# Connects the machine, at PREFIX.2, to a new namespace at PREFIX.1: NAME PREFIX
+add_neighbor() {
+  ip netns add "$1"
+  ip link add "$1" up type veth peer eth0 netns "$1"
+  ip address add "$2.2/24" dev "$1"
+  ip -n "$1" address add "$2.1/24" dev eth0
+  ip -n "$1" link set lo up
+  ip -n "$1" link set eth0 up
+}
+
+# Prints the descriptor of a blob after uploading it: FILE MEDIA-TYPE
+push_blob() {
+  local digest location
+  digest=sha256:$(sha256sum "$1" | cut -d ' ' -f 1)
+  location=$(curl -X POST --write-out '%header{location}' https://registry.test/v2/web/blobs/uploads/)
+  curl --upload-file "$1" "$location&digest=$digest"
+  printf '{"mediaType":"application/vnd.oci.image.%s","digest":"%s","size":%d}' "$2" "$digest" "$(stat -c %s "$1")"
+}
+
+start_outside_servers() {
+  local config layer type=application/vnd.oci.image.manifest.v1+json
+  mkdir "$scratch"/{image,www}
+  echo hello >"$scratch/www/index.html"
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry -keyout "$scratch/key.pem" \
+    -addext subjectAltName=DNS:registry.test,DNS:proxied.test -out "$scratch/ca.pem" 2>/dev/null
+  cat >"$scratch/registry.yml" <<YAML
+version: 0.1
+storage: {filesystem: {rootdirectory: $scratch/registry}}
+http: {addr: ":443", tls: {certificate: $scratch/ca.pem, key: $scratch/key.pem}}
+YAML
+  outside "$DOCKER_REGISTRY" serve "$scratch/registry.yml" >>"$scratch/registry.log" 2>&1 &
+  outside python3 tests/e2e/dev/servers.py dns 203.0.113.1 registry.test web.test &
+  outside busybox httpd -h "$scratch/www"
+  tar -C "$scratch/image" -xf "$(deploy/web-image.sh)" --exclude manifest.json
+  eventually curl https://registry.test/v2/
+  config=$(push_blob "$scratch"/image/*.json config.v1+json) layer=$(push_blob "$scratch"/image/*.tar layer.v1.tar)
+  curl -X PUT --header "Content-Type: $type" https://registry.test/v2/web/manifests/1 \
+    --data "{\"schemaVersion\":2,\"mediaType\":\"$type\",\"config\":$config,\"layers\":[$layer]}"
+}
+
+create_machine
+trap delete_clusters EXIT
+start_outside_servers
