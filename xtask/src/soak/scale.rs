@@ -205,7 +205,9 @@ impl PodTable {
 async fn wait_for_pod_change(api: ApiClient, mut revision: String) -> String {
     let mut server = 0;
     loop {
-        let path = format!("{}&watch=1&allowWatchBookmarks=true&resourceVersion={revision}", workload::PODS_PATH);
+        // Servers are killed more often than they send bookmarks, but each watch also ends with one.
+        let options = "watch=1&allowWatchBookmarks=true&timeoutSeconds=10";
+        let path = format!("{}&{options}&resourceVersion={revision}", workload::PODS_PATH);
         if let Ok(mut watch) = Watch::open_on(&api, server, &path).await {
             while let Ok(event) = watch.next().await {
                 let (object, metadata) = (&event["object"], &event["object"]["metadata"]);

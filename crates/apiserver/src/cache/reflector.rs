@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kybern_api::environment::Clock;
 use kybern_api::object::Object;
 use kybern_raftstore::model::{Event, KeyValue, WatchItem};
-use kybern_raftstore::store::{Error, Store, View};
+use kybern_raftstore::store::{Error, Store, View, Watch};
 use kybern_supervise::{catch_unwind, restart_on_panic};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,6 +19,29 @@ use tokio::sync::watch;
 /// Interval in seconds at which old changes are dropped from all caches. Otherwise a cache would drop them only when
 /// its kind changes. Undecodable objects are retried at the same interval.
 const PRUNE_INTERVAL_SECONDS: i64 = 30;
+
+/// The number of revisions at the start of the store's history that each attempt to load the caches leaves out. A busy
+/// store may drop them during the attempt.
+const SKIPPED_REVISIONS: [u64; 3] = [0, 2_048, 16_384];
+
+/// The revision that the caches have reached.
+pub struct Position {
+    revision: u64,
+    /// The changes after the revision, if they are already watched.
+    watch: Option<Box<dyn Watch>>,
+}
+
+impl Position {
+    fn at(revision: u64) -> Self {
+        Self { revision, watch: None }
+    }
+}
+
+impl std::fmt::Debug for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Position").field("revision", &self.revision).finish_non_exhaustive()
+    }
+}
 
 /// Decodes stored values: decrypts them if the kind is encrypted at rest, and parses their metadata.
 pub trait Decoder: Send + Sync {
@@ -131,33 +154,46 @@ impl Caches {
         self.applied_revision.subscribe().wait_for(|r| *r >= revision).await.ok();
     }
 
-    /// Applies all changes after the revision `loaded_revision` until the store stops. Reloads the caches if the watch
-    /// falls behind, and after a panic, which may have left a revision partly applied.
-    pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
-        let (store, mut loaded_revision) = (store.as_ref(), Some(loaded_revision));
+    /// Applies all changes after `loaded` until the store stops. Reloads the caches if they fall behind the store's
+    /// history, and after a panic, which may have left a revision partly applied.
+    pub async fn run(&self, store: Arc<dyn Store>, loaded: Position) {
+        let (store, mut loaded) = (store.as_ref(), Some(loaded));
         let start = move || {
-            let start_revision = loaded_revision.take().unwrap_or_else(|| self.fill_all(store.view().as_ref()));
-            self.apply_changes_until_stopped(store, start_revision)
+            let position = loaded.take().unwrap_or_else(|| Position::at(self.fill_all(store.view().as_ref())));
+            self.apply_changes_until_stopped(store, position)
         };
         restart_on_panic("watch-cache", start).await;
     }
 
-    async fn apply_changes_until_stopped(&self, store: &dyn Store, mut start_revision: u64) {
+    async fn apply_changes_until_stopped(&self, store: &dyn Store, mut position: Position) {
         loop {
-            match self.apply_changes(store, start_revision).await {
+            let start_revision = position.revision;
+            position = Position::at(match self.apply_changes(store, position).await {
                 Error::Stopped => return,
-                error => tracing::debug!(%error, "the watch of the store fell behind; reloading the caches"),
-            }
-            let _loading = store.begin_loading();
-            start_revision = self.fill_all(store.view().as_ref());
+                // The watch's queue has overflowed, but the history may still have the missing changes.
+                Error::Lagged if self.applied_revision() > start_revision => self.applied_revision(),
+                error => {
+                    tracing::debug!(%error, "the watch of the store fell behind; reloading the caches");
+                    let _loading = store.begin_loading();
+                    self.fill_all(store.view().as_ref())
+                }
+            });
         }
     }
 
-    /// Fills all caches for the first time and returns the revision they are at. This is the oldest revision in the
-    /// store's history, so that clients can resume their watches after a server restart. Falls back to the current
-    /// revision if the oldest one is unavailable.
-    pub fn load(&self, store: &dyn Store) -> u64 {
-        self.fill_all(store.view_at(store.oldest_revision()).unwrap_or_else(|_| store.view()).as_ref())
+    /// Fills all caches for the first time. They start at the oldest revision in the store's history, so that clients
+    /// can resume their watches after a server restart, or at the current revision if there is no history.
+    pub fn load(&self, store: &dyn Store) -> Position {
+        for skipped_revisions in SKIPPED_REVISIONS {
+            let revision = store.oldest_revision() + skipped_revisions;
+            // The watch comes first, because the history moves on while the caches are filled.
+            if let Ok(watch) = store.watch(Bytes::from_static(ROOT), revision + 1)
+                && let Ok(view) = store.view_at(revision)
+            {
+                return Position { revision: self.fill_all(view.as_ref()), watch: Some(watch) };
+            }
+        }
+        Position::at(self.fill_all(store.view().as_ref()))
     }
 
     /// Fills all caches from a view of the store and returns the view's revision. After the reflector has fallen
@@ -172,8 +208,8 @@ impl Caches {
         revision
     }
 
-    async fn apply_changes(&self, store: &dyn Store, start_revision: u64) -> Error {
-        let mut watch = match store.watch(Bytes::from_static(ROOT), start_revision + 1) {
+    async fn apply_changes(&self, store: &dyn Store, Position { revision: start_revision, watch }: Position) -> Error {
+        let mut watch = match watch.map_or_else(|| store.watch(Bytes::from_static(ROOT), start_revision + 1), Ok) {
             Ok(w) => w,
             // There was no write after `start_revision`, so watch from the next write (which revision 0 requests). If a
             // write has happened in the meantime, the watch would miss it, so the caches must be reloaded.
@@ -184,12 +220,15 @@ impl Caches {
             },
             Err(e) => return e,
         };
-        // The store no longer needs to keep old changes for replay, because each cache keeps its own window of recent
-        // changes.
-        store.shrink_replay_window();
+        let mut has_caught_up = false;
         let mut last_pruned = self.clock.now().as_second();
         let mut past_revisions = PastRevisions::default();
         loop {
+            if !has_caught_up && self.applied_revision() >= store.view().revision() {
+                // From now on, the caches' own windows of recent changes serve the clients.
+                store.shrink_replay_window();
+                has_caught_up = true;
+            }
             let revision = match watch.next().await {
                 Ok(WatchItem::Events(revision, events)) => {
                     self.apply(revision, &events);
@@ -312,10 +351,37 @@ mod tests {
         tokio::select! {
             biased;
             // The store has already dropped the changes that followed revision 1.
-            () = caches.run(store.clone(), 1) => panic!("the store has not stopped"),
+            () = caches.run(store.clone(), Position::at(1)) => panic!("the store has not stopped"),
             changed = applied.changed() => changed.expect("the caches still exist"),
         }
         assert_eq!((pods.oldest_revision(), caches.applied_revision()), (newest_revision, newest_revision));
+    }
+
+    #[tokio::test]
+    async fn writes_during_the_first_load_do_not_cost_the_history() {
+        // In the second case, the writes also overflow the queue of the store's watch.
+        for (retained_bytes, write_count) in [(3_000, 100), (100 << 20, 17_000)] {
+            let store = MemoryStore::with_retention(Retention { bytes: retained_bytes, ..Retention::default() });
+            let put =
+                Op::Put { key: "/registry/x".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: None };
+            let write = async |count: usize| {
+                for _ in 0..count {
+                    store.txn(Txn { ops: vec![put.clone()], ..Txn::default() }).await.expect("written");
+                }
+                store.view().revision()
+            };
+            let caches = Caches::new(Arc::new(SystemClock::default()));
+            let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, WindowLimits::default()));
+            caches.add(pods.clone(), Arc::new(NoopDecoder));
+            let revision_at_start = write(100).await;
+            let loaded = caches.load(store.as_ref());
+            let newest_revision = write(write_count).await;
+            tokio::select! {
+                () = caches.run(store.clone(), loaded) => panic!("the store has not stopped"),
+                () = caches.wait_until_applied(newest_revision) => {}
+            }
+            assert!(pods.oldest_revision() < revision_at_start, "{write_count} writes");
+        }
     }
 
     /// Panics on the value `bad`.
@@ -351,7 +417,7 @@ mod tests {
         let caches = Caches::new(clock.clone());
         let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, WindowLimits::default()));
         caches.add(pods.clone(), Arc::new(PanickingDecoder));
-        let loaded_revision = caches.load(store.as_ref());
+        let loaded = caches.load(store.as_ref());
         let write_pods = async {
             clock.should_panic.store(should_panic, Ordering::Relaxed);
             for (name, value) in ["a", "b"].into_iter().zip(values) {
@@ -363,7 +429,7 @@ mod tests {
         };
         tokio::select! {
             biased;
-            () = caches.run(store.clone(), loaded_revision) => panic!("the store has not stopped"),
+            () = caches.run(store.clone(), loaded) => panic!("the store has not stopped"),
             () = write_pods => {}
         }
         pods

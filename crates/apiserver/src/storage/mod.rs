@@ -79,7 +79,7 @@ impl Storage {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
         let mut loading = Some(store.begin_loading());
         // Fill the caches before anything is served: a reader that accepts any revision must not find them empty.
-        let loaded_revision = caches.load(store.as_ref());
+        let loaded = caches.load(store.as_ref());
         let (recovery_state, quorum_monitor) = (self.recovery.clone(), self.quorum.clone());
         let (monitored_store, monitored_caches) = (store.clone(), caches.clone());
         tasks.spawn_until_stop(restart_on_panic("quorum-monitor", move || {
@@ -94,7 +94,7 @@ impl Storage {
         }));
         tasks.spawn(async move {
             tokio::select! {
-                () = caches.run(store, loaded_revision) => tracing::info!("the store has stopped; cache updates end"),
+                () = caches.run(store, loaded) => tracing::info!("the store has stopped; cache updates end"),
                 () = stop.cancelled() => {}
             }
         });
