@@ -172,8 +172,11 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     options.set_write_buffer_size(WRITE_BUFFER_BYTES / 2);
     options.set_max_write_buffer_number(2);
     options.set_arena_block_size(64 << 10);
-    options.set_target_file_size_base(8 << 20);
-    options.set_max_bytes_for_level_base(64 << 20);
+    // Each flush of the state spans nearly all keys, so each merge of level 0 rewrites the whole next level. That level
+    // must be small, because objects take ten times their size on disk while they are merged.
+    let (file_bytes, level_bytes) = if family == Family::State { (4 << 20, 8 << 20) } else { (8 << 20, 64 << 20) };
+    options.set_target_file_size_base(file_bytes);
+    options.set_max_bytes_for_level_base(level_bytes);
     // Log and event rows are added and removed in key order, so their SST files can move down a level unchanged and
     // later be deleted whole. RocksDB cannot delete whole files in level 0, so these files are compacted out of it at
     // once. Files in the other families must be merged, and merging more of them at a time is cheaper.
