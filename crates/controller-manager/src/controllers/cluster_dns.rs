@@ -31,7 +31,7 @@ pub(crate) fn def(service_cidrs: ClusterCidrs) -> ControllerDef {
         watches: vec![
             Watch::mapped::<Service>(keys_for_service),
             Watch::mapped::<Endpoints>(keys_for_service),
-            Watch::mapped::<Node>(keys_for_node),
+            Watch::mapped::<Node>(keys_for_node).changes_only(),
         ],
         writes: vec![Access::to::<Service>(&["create"]), Access::to::<Endpoints>(&["create", "patch", "update"])],
         initial_keys: vec![dns_service_key()],
@@ -56,7 +56,8 @@ fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
 }
 
 fn plan(context: &PlanContext<'_>, service_cidrs: ClusterCidrs) -> Result<Plan, Error> {
-    let mut plan = Plan::none();
+    let batch_period = super::endpoints::batch_period(context.view.of::<Node>().len());
+    let mut plan = Plan { batch_period, ..Plan::none() };
     if context.view.get::<Service>(SERVICE_NAMESPACE, SERVICE_NAME).is_none() {
         plan.add_action(create(&service(service_cidrs), None)?);
     }

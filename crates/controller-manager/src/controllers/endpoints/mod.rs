@@ -150,7 +150,7 @@ fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
 
 /// Returns the minimum time between two updates of a Service's endpoints. Each update costs the servers and all nodes
 /// time for every endpoint, so a large rollout would take quadratic time without it. The first change never waits.
-fn batch_period(endpoint_count: usize) -> Duration {
+pub(super) fn batch_period(endpoint_count: usize) -> Duration {
     if endpoint_count < 25 { Duration::ZERO } else { Duration::from_millis(250) }
 }
 

@@ -15,7 +15,7 @@ use crate::indexes::PODS_BY_NODE;
 use eviction::PendingEvictions;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, patch_object, reference};
@@ -28,12 +28,18 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node counts as unresponsive if its Lease has not been renewed for this long.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
+/// The nodes that are not ready, all under the empty string.
+const UNREADY_NODES: Index = Index::Computed {
+    name: "unready",
+    values: |item| item.extract::<NodeExtract>().filter(|node| !node.ready).map(|_| "".into()).into_iter().collect(),
+};
+
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "node-controller",
         watches: vec![
-            Watch::mapped::<Node>(keys_for_node),
+            Watch::mapped::<Node>(keys_for_node).indexed(UNREADY_NODES),
             Watch::mapped::<Lease>(keys_for_lease).changes_only(),
             Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).changes_only(),
         ],
@@ -55,8 +61,7 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|node| node.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     if is_ready(&delta.old) != is_ready(&delta.new) {
-        let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|node| !node.ready);
-        keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
+        keys.extend(view.of::<Node>().lookup(UNREADY_NODES, None, "").map(Key::of));
     }
     keys.extend(Key::of_deletion(delta));
     keys
