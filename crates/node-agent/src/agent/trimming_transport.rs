@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// The prefix of the labels that tell service proxies to ignore an object.
 const PROXY_LABEL_PREFIX: &str = "service.kubernetes.io/";
+/// The only annotation of a Service that the node reads.
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The fields of a Service's spec that the node does not read.
 const UNUSED_SPEC_FIELDS: [&str; 3] = ["selector", "ipFamilies", "ipFamilyPolicy"];
 /// The default values in a Service's spec. Every reader treats a missing field as its default.
@@ -106,8 +108,12 @@ fn trim_metadata(metadata: &ObjectMeta) -> ObjectMeta {
 }
 
 fn trim_service(service: &mut Document) {
+    let source_ranges = service.metadata.get("annotations").and_then(|all| all.get(SOURCE_RANGES_ANNOTATION)).cloned();
     // The pods' environment variables take the name and the namespace from the JSON.
     service.metadata.retain(|field, _| matches!(field.as_str(), "name" | "namespace"));
+    if let Some(ranges) = source_ranges {
+        service.metadata.set("annotations", json!({SOURCE_RANGES_ANNOTATION: ranges}));
+    }
     if service.fields.get("status") == Some(&json!({"loadBalancer": {}})) {
         service.fields.remove("status");
     }
@@ -163,7 +169,7 @@ mod tests {
     #[test]
     fn a_load_balancer_keeps_its_settings_and_status() {
         let service = json!({
-            "metadata": {"name": "web", "namespace": "d"},
+            "metadata": {"name": "web", "namespace": "d", "annotations": {SOURCE_RANGES_ANNOTATION: "10.0.0.0/8"}},
             "spec": {"type": "LoadBalancer", "internalTrafficPolicy": "Local", "sessionAffinity": "ClientIP",
                 "ports": [{"name": "http", "port": 80, "nodePort": 30080, "appProtocol": "kubernetes.io/h2c"}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
