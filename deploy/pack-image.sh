@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packs a directory as a single-layer image in `docker save` format:
-#   deploy/pack-image.sh DIRECTORY NAME CONFIG ARCHIVE
+#   deploy/pack-image.sh DIRECTORY NAME CONFIG ARCHIVE [ARCHITECTURE]
 # CONFIG is the image's configuration as JSON, such as {"Cmd":["/bin/sh"]}.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,7 +12,7 @@ mkdir -p "$work/image" "$(dirname "$out")"
 tar -C "$root" --sort=name --mtime='2020-01-01 00:00Z' --owner=0 --group=0 --numeric-owner -cf "$work/layer.tar" .
 layer=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
 cat >"$work/config.json" <<J
-{"architecture":"$(architecture)","os":"linux","config":$config,"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created_by":"$name"}]}
+{"architecture":"${5:-$(architecture)}","os":"linux","config":$config,"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created_by":"$name"}]}
 J
 id=$(sha256sum "$work/config.json" | cut -d' ' -f1)
 mv "$work/layer.tar" "$work/image/$layer.tar"

@@ -15,6 +15,7 @@ mod schema;
 mod soak;
 mod tidy;
 mod verify;
+mod vm;
 
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -50,6 +51,8 @@ enum Task {
     Optimize(optimize::OptimizeArgs),
     /// Build the Debian package, the archive with install.sh for other distributions, and the OCI image
     Package(package::PackageArgs),
+    /// Install the Debian package in QEMU guests with Debian 13, and test what needs a whole machine
+    Vm(vm::VmArgs),
     /// Benchmark a fresh cluster, and measure this machine's raw speed for comparison
     Bench {
         /// The benchmark to run
@@ -125,6 +128,7 @@ fn main() -> anyhow::Result<()> {
         Task::Pages => pages::check(),
         Task::Optimize(args) => optimize::build(&args).map(|binary| println!("{}", binary.display())),
         Task::Package(args) => package::run(args),
+        Task::Vm(args) => vm::run(args),
         Task::Bench { case: bench::Case::Api, seconds, .. } => bench::api(seconds),
         Task::Bench { case: bench::Case::Cpu, seconds, .. } => bench::cpu(seconds),
         Task::Bench { case: bench::Case::Reads, seconds, .. } => bench::reads(seconds),

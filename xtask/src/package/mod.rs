@@ -74,12 +74,28 @@ pub struct PackageArgs {
 impl PackageArgs {
     /// Returns the architecture of the packages.
     fn architecture(&self) -> Result<Architecture> {
-        let Some(binary) = &self.binary else {
-            return self.optimize.arch.map_or_else(Architecture::host, Ok);
-        };
-        let read = || Architecture::of_program(&std::fs::read(binary)?);
-        read().map_err(|error| anyhow!("cannot package {}: {error}", binary.display()))
+        match &self.binary {
+            Some(binary) => read_architecture(binary),
+            None => self.optimize.arch.map_or_else(Architecture::host, Ok),
+        }
     }
+}
+
+fn read_architecture(binary: &Path) -> Result<Architecture> {
+    let read = || Architecture::of_program(&std::fs::read(binary)?);
+    read().map_err(|error| anyhow!("cannot package {}: {error}", binary.display()))
+}
+
+/// Writes only the Debian package of a binary to `directory`, and returns its path.
+pub(crate) fn write_debian_package(binary: &Path, directory: &Path) -> Result<PathBuf> {
+    let architecture = read_architecture(binary)?;
+    architecture.check_emulator()?;
+    let program = Program::inspect(&std::path::absolute(binary)?, architecture)?;
+    let (name, content) = debian_package(&program, &contents::Sources::read(Path::new("."))?, source_date()?)?;
+    let path = directory.join(name);
+    std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    std::fs::write(&path, content).with_context(|| path.display().to_string())?;
+    Ok(path)
 }
 
 /// Builds packages.

@@ -1,0 +1,151 @@
+# shellcheck shell=bash
+# Sourced by every scenario. Guest 1 has a server and an agent with its own containerd. Guest 2 is started on demand,
+# and has an agent that uses Debian's containerd.service with the systemd cgroup driver.
+set -euo pipefail
+shopt -s inherit_errexit
+. "$(dirname "${BASH_SOURCE[0]}")/guests.sh"
+test_image=kybern.local/busybox:1
+
+kube() {
+  is_running 1 || die "guest 1 is not running; see $state/1/console.log"
+  timeout --foreground --verbose "$time_limit" "${KUBECTL:?}" --kubeconfig "$state/kubeconfig" \
+    --server "$(<"$state/1/api")" --cache-dir "$state/kubectl" "$@"
+}
+
+field() { kube get "$1" --output "jsonpath=$2"; } # OBJECT JSONPATH
+
+in_pod() { kube exec "$1" -- sh -ec "$2"; } # POD COMMAND
+
+# The command must succeed, and its whole output must match a glob pattern: PATTERN COMMAND...
+expect() {
+  local output
+  output=$("${@:2}") || die "${*:2} failed: $output"
+  # shellcheck disable=SC2053
+  [[ $output == $1 ]] || die "${*:2} printed \"$output\" instead of \"$1\""
+}
+
+# The command must fail, and print this text: TEXT COMMAND...
+expect_failure() {
+  local output
+  if output=$("${@:2}" 2>&1); then die "${*:2} unexpectedly succeeded: $output"; fi
+  [[ $output == *"$1"* ]] || die "${*:2} printed \"$output\" instead of \"$1\""
+}
+
+wait_until_ready() { kube wait --for condition=Ready --timeout "${time_limit}s" "$@"; } # OBJECT...
+
+# Creates a pod in $guest, or else in guest 1. Fields are YAML in flow style: NAME [CONTAINER_FIELDS [POD_FIELDS]]
+create_pod() {
+  kube create --validate=false --filename - <<YAML
+apiVersion: v1
+kind: Pod
+metadata: {name: $1, labels: {app: $1}}
+spec: {nodeSelector: {kubernetes.io/hostname: guest-${guest:-1}},
+  containers: [{name: main, image: "$test_image", ${2:-}}], ${3:-}}
+YAML
+}
+
+# Like create_pod, but waits until the pod is ready.
+start_pod() {
+  create_pod "$@"
+  wait_until_ready "pod/$1"
+}
+
+# Creates the Deployment and the Service `web`, and waits until they serve requests.
+start_web() {
+  kube create deployment web --image "$test_image"
+  kube expose deployment web --type LoadBalancer --port 8000 --target-port 8080
+  kube rollout status deployment/web
+  wait_for web_responds
+}
+
+# Prints a web page, as fetched from a guest: GUEST ADDRESS
+fetch() { on "$1" "timeout 20 busybox wget -qO- http://$2"; }
+
+web_responds() { expect 'web-*' fetch 1 "$(field service/web '{.spec.clusterIP}'):8000"; }
+
+containers() { field pods '{.items[*].status.containerStatuses[*].containerID}'; }
+
+# Replaces the settings that earlier calls added for the agent in guest 1, and restarts it: LINE...
+configure_agent() {
+  printf '%s\n' 'with-agent: true' "$@" | put 1 /etc/kybern/config.yaml
+  on 1 systemctl restart kybern-agent
+  wait_for on 1 test -e /run/kybern-agent/ready
+}
+
+# Packs the guests' busybox as an image that serves its host name on port 8080.
+build_test_image() {
+  local root=$state/test-image tool
+  install -D "$image/busybox" "$root/bin/busybox"
+  for tool in sh cat dd grep hostname httpd id sleep stat sync touch wget; do ln -sf busybox "$root/bin/$tool"; done
+  local serve='trap exit TERM; hostname >/index.html; echo serving; httpd -f -p 8080 & wait'
+  deploy/pack-image.sh "$root" "$test_image" "{\"Env\":[\"PATH=/bin\"],\"Cmd\":[\"sh\",\"-c\",\"$serve\"]}" \
+    "$state/test-image.tar" "$VM_ARCH"
+}
+
+install_package() { # GUEST
+  boot "$1"
+  put "$1" /root/kybern.deb <"$state/kybern.deb"
+  on "$1" dpkg --install /root/kybern.deb
+  expect_failure inactive on "$1" systemctl is-active kybern-server kybern-agent
+}
+
+set_up_first_guest() {
+  build_test_image
+  # Until its power is cut, this guest emulates the default CPU of many hypervisors, which lacks SSE4.2.
+  x86_cpu=qemu64 install_package 1
+  on 1 kybern check
+  on 1 'echo "with-agent: true" >>/etc/kybern/config.yaml; systemctl enable --now kybern-server'
+  wait_for on 1 test -e /run/kybern-agent/ready
+  on 1 cat /etc/kybern/kybern.yaml >"$state/kubeconfig"
+  put 1 /root/test-image.tar <"$state/test-image.tar"
+  on 1 mv /root/test-image.tar /var/lib/kybern/images
+  wait_for wait_until_ready node/guest-1
+  wait_for expect "*$test_image*" on 1 kybern ctr images list --quiet
+  on 1 'journalctl --quiet --unit "kybern-*" --priority warning' >"$state/first-warnings"
+}
+
+# Does nothing if guest 2 is running already.
+set_up_second_guest() {
+  if is_running 2; then return; fi
+  install_package 2
+  put 2 /etc/containerd/config.toml <<TOML
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+  sandbox_image = "kybern.local/pause:1"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+  runtime_type = "io.containerd.runc.v2"
+  options = {SystemdCgroup = true}
+TOML
+  on 2 systemctl start containerd
+  on 1 "kybern ctr images export - kybern.local/pause:1 $test_image" | on 2 ctr --namespace k8s.io images import -
+  put 2 /etc/kybern/config.yaml <<YAML
+server: https://192.0.2.1:6443
+token: $(on 1 kybern token create --role agent)
+runtime-endpoint: /run/containerd/containerd.sock
+system-reserved: [memory=512Mi]
+YAML
+  on 2 systemctl enable --now kybern-agent
+  wait_for wait_until_ready node/guest-2
+}
+
+delete_workloads() {
+  kube delete deployments,pods,services,configmaps,persistentvolumeclaims,runtimeclasses --selector app
+}
+
+# Checks the limits of a pod's cgroup, and that the cgroup is removed with the pod: GUEST CGROUP_PATTERN
+check_pod_cgroup() {
+  local guest=$1 cgroup=/sys/fs/cgroup/$2
+  local limits="cd $cgroup; echo \$(cat cpu.weight cpu.max memory.max)"
+  start_pod limited 'resources: {requests: {cpu: 250m}, limits: {cpu: 800m, memory: 64Mi}}'
+  expect '10 80000 100000 67108864' on "$guest" "$limits"
+  expect $'67108864\n1' in_pod limited 'cd /sys/fs/cgroup; cat memory.max memory.oom.group'
+  kube patch pod limited --subresource resize --patch \
+    '{"spec": {"containers": [{"name": "main", "resources": {"limits": {"cpu": "900m", "memory": "96Mi"}}}]}}'
+  wait_for expect 96Mi field pod/limited '{.status.containerStatuses[0].resources.limits.memory}'
+  on "$guest" systemctl daemon-reload
+  expect '10 90000 100000 100663296' on "$guest" "$limits"
+  expect 100663296 in_pod limited 'cat /sys/fs/cgroup/memory.max'
+  wait_for expect 'limited *Mi*' kube top pod limited --no-headers
+  kube delete pod limited
+  wait_for on "$guest" "test ! -e $cgroup"
+}

@@ -1,0 +1,24 @@
+# shellcheck shell=bash
+# The documented upgrade to containerd 2 keeps containers running, and enables user namespaces and image volumes.
+. "$(dirname "$0")/../cluster.sh"
+
+programs=$(tests/support/debian-packages.sh forky containerd runc)
+start_pod old
+before=$(containers)
+for program in containerd containerd-shim-runc-v2 runc; do
+  on 1 "install /dev/stdin /usr/local/bin/$program" <"$(PATH=$programs/usr/bin:$programs/usr/sbin command -v $program)"
+done
+# shellcheck disable=SC2016
+on 1 'systemctl stop kybern-agent; kill $(cat /run/kybern/containerd.pid); systemctl start kybern-agent'
+wait_for expect 'containerd://2.*' field node/guest-1 '{.status.nodeInfo.containerRuntimeVersion}'
+wait_for expect old in_pod old hostname
+expect "$before" containers
+
+start_pod mapped 'volumeMounts: [{name: data, mountPath: /data}]' 'hostUsers: false, volumes: [{name: data, emptyDir: {}}]'
+expect '+( )0+( )[1-9]+([0-9])+( )65536' in_pod mapped 'cat /proc/1/uid_map'
+expect $'0\n0' in_pod mapped 'touch /data/file; stat -Lc %u /data/file /var/run/secrets/kubernetes.io/*/token'
+
+start_pod image-volume 'volumeMounts: [{name: data, mountPath: /data}]' \
+  "volumes: [{name: data, image: {reference: \"$test_image\"}}]"
+expect_failure 'Read-only file system' in_pod image-volume 'test -s /data/bin/busybox; touch /data/file'
+on 1 'containerd --version; runc --version'

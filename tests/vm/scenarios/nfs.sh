@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# A pod writes to an NFS volume. Deleting the pod unmounts the volume and keeps its files.
+. "$(dirname "$0")/../cluster.sh"
+
+# A new NFS server makes its clients wait for the grace time.
+printf '[nfsd]\ngrace-time=10\nlease-time=10\n' | put 1 /etc/nfs.conf.d/test.conf
+echo '/srv 192.0.2.1(rw,no_root_squash,no_subtree_check)' | put 1 /etc/exports
+on 1 'rm -f /srv/file; systemctl start nfs-server'
+start_pod nfs 'volumeMounts: [{name: data, mountPath: /data}]' \
+  'volumes: [{name: data, nfs: {server: 192.0.2.1, path: /srv}}]'
+expect '* nfs4 *' in_pod nfs 'echo kept >/data/file; grep " /data " /proc/mounts'
+kube delete pod nfs
+wait_for expect_failure 0 on 1 'grep -c " nfs4 " /proc/mounts'
+expect kept on 1 cat /srv/file
+on 1 systemctl stop nfs-server

@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# A reboot lets pods terminate gracefully. The server, its agent and a Deployment come back.
+. "$(dirname "$0")/../cluster.sh"
+
+start_web
+on 1 rm -f /srv/terminated
+start_pod graceful 'volumeMounts: [{name: data, mountPath: /data}],
+  command: [sh, -c, "trap \"sleep 3; echo yes >/data/terminated; exit\" TERM; sleep 1d & wait"]' \
+  'volumes: [{name: data, hostPath: {path: /srv}}]'
+expect '*kybern*' on 1 systemd-inhibit --list
+boot_id=$(field node/guest-1 '{.status.nodeInfo.bootID}')
+on 1 systemctl reboot
+wait_for expect "!($boot_id)" on 1 cat /proc/sys/kernel/random/boot_id
+wait_for expect "!($boot_id)" field node/guest-1 '{.status.nodeInfo.bootID}'
+expect yes on 1 cat /srv/terminated
+expect 'Failed Terminated' field pod/graceful '{.status.phase} {.status.reason}'
+wait_for web_responds
+on 1 kybern check
