@@ -3,10 +3,11 @@
 use super::Runtime;
 use super::containerd::{Containerd, RuntimeEvents};
 use crate::config::Config;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use kybern_node_images::content_store::ContentStore;
 use kybern_node_images::import::Importer;
 use kybern_node_images::registries::Registries;
+use kybern_node_network::cni::record_runtime_bin_dir;
 use kybern_node_runtime::cri::{CriClient, channel};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -28,6 +29,9 @@ impl ContainerEngine {
         if let Some(socket) = &config.runtime_endpoint {
             let cri = CriClient::new(channel(socket)?);
             cri.version().await?;
+            if let Err(error) = detect_cni_bin_dir(&cri, config).await {
+                tracing::warn!(%error, "cannot detect the runtime's directory for CNI plugins; set --cni-bin-dir");
+            }
             return Ok(Self::External(Box::new(cri)));
         }
         let (paths, addons) = (config.paths(), &config.addons);
@@ -73,6 +77,12 @@ impl ContainerEngine {
             Self::External(_) => cancel.cancelled().await,
         }
     }
+}
+
+/// Records where an external runtime looks for CNI plugins, so that the pod network installs its plugins there.
+async fn detect_cni_bin_dir(cri: &CriClient, config: &Config) -> Result<()> {
+    let searched_dirs = cri.cni_bin_dirs().await?;
+    record_runtime_bin_dir(&config.paths().cni(), &searched_dirs).map_err(|error| Error::Setup(error.to_string()))
 }
 
 #[cfg(test)]

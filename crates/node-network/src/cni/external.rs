@@ -14,16 +14,41 @@ use tokio::sync::watch;
 /// configuration in alphabetical order. In shared directories, it keeps its usual name, so that `00-multus.conf` can
 /// precede it.
 const FIRST_CONFIG_FILE: &str = "00-kybern.conflist";
+/// The file next to the agent's plugin directory that names an external runtime's plugin directory. It lets
+/// `kybern uninstall` find the plugins when the runtime is not running.
+const BIN_DIR_RECORD: &str = "runtime-bin-dir";
+
+/// Chooses the directory for the plugins among those that an external runtime searches. Debian's containerd searches
+/// only `/usr/lib/cni`. If the list is empty or includes the standard directory, that one is used.
+///
+/// # Errors
+/// Fails if the choice cannot be saved.
+pub fn record_runtime_bin_dir(agent_dirs: &PluginDirs, searched_dirs: &[PathBuf]) -> io::Result<()> {
+    let record = agent_dirs.bin_dir.with_file_name(BIN_DIR_RECORD);
+    let Some(dir) = searched_dirs.first().filter(|_| !searched_dirs.contains(&PluginDirs::standard().bin_dir)) else {
+        return remove_if_exists(&record);
+    };
+    std::fs::create_dir_all(&agent_dirs.bin_dir).map_err(file_error("create", &agent_dirs.bin_dir))?;
+    write_atomically(&record, |temp_file| std::fs::write(temp_file, dir.as_os_str().as_encoded_bytes()))
+}
+
+/// Returns the directories of an external runtime: the standard ones, unless another has been recorded.
+fn external_runtime_dirs(agent_dirs: &PluginDirs) -> PluginDirs {
+    match std::fs::read_to_string(agent_dirs.bin_dir.with_file_name(BIN_DIR_RECORD)).map(PathBuf::from) {
+        Ok(bin_dir) if bin_dir.is_absolute() => PluginDirs { bin_dir, ..PluginDirs::standard() },
+        _ => PluginDirs::standard(),
+    }
+}
 
 /// Whenever the pod network becomes ready, copies its plugins and configuration from the agent's directories to
-/// `shared_dirs`, or else to the standard directories.
+/// `shared_dirs`, or else to those of the external runtime.
 pub async fn publish_network(
     agent_dirs: PluginDirs,
     shared_dirs: Option<PluginDirs>,
     mut ready: watch::Receiver<bool>,
 ) {
     let name = if shared_dirs.is_some() { CONFIG_FILE } else { FIRST_CONFIG_FILE };
-    let runtime_dirs = shared_dirs.unwrap_or_else(PluginDirs::standard);
+    let runtime_dirs = shared_dirs.unwrap_or_else(|| external_runtime_dirs(&agent_dirs));
     loop {
         if *ready.borrow_and_update()
             && let Err(e) = copy_network_config(&agent_dirs, &runtime_dirs, name)
@@ -36,13 +61,18 @@ pub async fn publish_network(
     }
 }
 
-/// Removes the files that the agent installed in `shared_dirs`, or else in the standard directories. Plugins that other
+/// Removes the files that the agent installed in `shared_dirs`, or else for an external runtime. Plugins that other
 /// programs installed are kept.
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
 pub fn unpublish_network(agent_dirs: &PluginDirs, shared_dirs: Option<&PluginDirs>) -> io::Result<()> {
-    remove_network_config(agent_dirs, shared_dirs.unwrap_or(&PluginDirs::standard()))
+    if let Some(shared_dirs) = shared_dirs {
+        return remove_network_config(agent_dirs, shared_dirs);
+    }
+    // Older versions always use the standard directories.
+    remove_network_config(agent_dirs, &PluginDirs::standard())?;
+    remove_network_config(agent_dirs, &external_runtime_dirs(agent_dirs))
 }
 
 fn remove_network_config(agent_dirs: &PluginDirs, runtime_dirs: &PluginDirs) -> io::Result<()> {
@@ -143,6 +173,21 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn plugins_go_to_a_directory_that_the_runtime_searches() {
+        let dir = tempfile::tempdir().unwrap();
+        let agent_dirs = PluginDirs { bin_dir: dir.path().join("cni/bin"), conf_dir: dir.path().join("net.d") };
+        for (searched, expected) in [
+            (vec![], "/opt/cni/bin"),
+            (vec!["/usr/lib/cni", "/other"], "/usr/lib/cni"),
+            (vec!["/usr/lib/cni", "/opt/cni/bin"], "/opt/cni/bin"),
+        ] {
+            let searched: Vec<PathBuf> = searched.into_iter().map(PathBuf::from).collect();
+            record_runtime_bin_dir(&agent_dirs, &searched).unwrap();
+            assert_eq!(external_runtime_dirs(&agent_dirs).bin_dir, Path::new(expected), "{searched:?}");
+        }
+    }
 
     #[test]
     fn chained_plugins_survive_a_new_configuration() {

@@ -8,7 +8,7 @@ mod plugin;
 mod vxlan;
 
 pub use config::{NetConf, PluginDirs, RuntimeConfig, install, read_installed};
-pub use external::unpublish_network;
+pub use external::{record_runtime_bin_dir, unpublish_network};
 pub use plugin::{attach, detach, remove_attachment, run};
 pub use vxlan::{Backend, DEVICE as OVERLAY, PORT as OVERLAY_PORT};
 

@@ -77,6 +77,24 @@ impl CriClient {
             pull_monitor: PullMonitor::new(channel),
         }
     }
+
+    /// Returns the directories in which the runtime looks for CNI plugins. Only containerd reports them.
+    ///
+    /// # Errors
+    /// When the runtime does not respond.
+    pub async fn cni_bin_dirs(&self) -> Result<Vec<PathBuf>> {
+        let config = self.reported_config().await?;
+        // containerd 2.1 replaces `binDir` with a list.
+        let dirs = config["cni"]["binDirs"].as_array().into_iter().flatten().chain([&config["cni"]["binDir"]]);
+        Ok(dirs.filter_map(|dir| dir.as_str().map(PathBuf::from)).filter(|dir| dir.is_absolute()).collect())
+    }
+
+    /// Returns the configuration in the runtime's verbose status, or null if it has none.
+    async fn reported_config(&self) -> Result<kybern_json::Value> {
+        let request = pb::StatusRequest { verbose: true };
+        let status = with_timeout(CALL_TIMEOUT, "Status", self.runtime.clone().status(request)).await?;
+        Ok(status.info.get("config").and_then(|config| kybern_json::from_str(config).ok()).unwrap_or_default())
+    }
 }
 
 /// Waits for a response within a time limit.
@@ -148,8 +166,7 @@ fn image_spec(reference: &str) -> Option<pb::ImageSpec> {
 }
 
 /// Returns the cgroup driver of the default runtime handler. `config` is the JSON in containerd's verbose status.
-fn configured_driver(config: &str) -> Option<CgroupDriver> {
-    let config: kybern_json::Value = kybern_json::from_str(config).ok()?;
+fn configured_driver(config: &kybern_json::Value) -> Option<CgroupDriver> {
     let containerd = &config["containerd"];
     let handler = &containerd["runtimes"][containerd["defaultRuntimeName"].as_str()?];
     let uses_systemd = handler["options"]["SystemdCgroup"].as_bool()?;
@@ -176,9 +193,7 @@ impl Runtime for CriClient {
                 response => Some(response?),
             };
         let Some(response) = response else {
-            let request = pb::StatusRequest { verbose: true };
-            let status = with_timeout(CALL_TIMEOUT, "Status", self.runtime.clone().status(request)).await?;
-            return Ok(status.info.get("config").and_then(|config| configured_driver(config)).unwrap_or_default());
+            return Ok(configured_driver(&self.reported_config().await?).unwrap_or_default());
         };
         Ok(match response.linux.map(|l| l.cgroup_driver()) {
             Some(pb::CgroupDriver::Systemd) => CgroupDriver::Systemd,

@@ -47,6 +47,21 @@ async fn cgroup_driver_of_containerd_1_is_read_from_its_configuration() {
     }
 }
 
+#[tokio::test]
+async fn cni_directories_are_read_from_containerds_configuration() {
+    for (config, expected) in [
+        (r#"{"cni": {"binDir": "/usr/lib/cni"}}"#, vec![Path::new("/usr/lib/cni")]),
+        (r#"{"cni": {"binDir": "", "binDirs": ["/a", "relative", "/b"]}}"#, vec![Path::new("/a"), Path::new("/b")]),
+        (r#"{"sandboxImage": "pause"}"#, vec![]),
+        ("not JSON", vec![]),
+    ] {
+        let status =
+            pb::StatusResponse { info: [("config".to_owned(), config.to_owned())].into(), ..Default::default() };
+        let (channel, _dir) = serve(move |_| StubResponse::Message(status.encode_to_vec()));
+        assert_eq!(CriClient::new(channel).cni_bin_dirs().await.unwrap(), expected, "{config}");
+    }
+}
+
 /// Creating a sandbox includes setting up the pod's network, so it may take longer than other calls.
 #[tokio::test(start_paused = true)]
 async fn calls_without_a_response_time_out() {
