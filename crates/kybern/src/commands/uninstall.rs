@@ -54,6 +54,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     for node in &nodes {
         runtime.block_on(remove_node(node))?;
     }
+    remove_logind_config()?;
     if args.keep_files {
         println!("everything that Kybern ran on this machine has stopped; its files were kept");
         return Ok(());
@@ -62,7 +63,6 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         plugins::directory::remove(directory)?;
     }
     remove_empty_log_dirs(Path::new(NODE_LOG_DIR));
-    remove_logind_config()?;
     for directory in directories {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
         remove_directory(directory, is_run_dir)?;
