@@ -167,11 +167,11 @@ impl Caches {
 
     async fn apply_changes_until_stopped(&self, store: &dyn Store, mut position: Position) {
         loop {
-            let start_revision = position.revision;
+            let (start_revision, was_watching) = (position.revision, position.watch.is_some());
             position = Position::at(match self.apply_changes(store, position).await {
                 Error::Stopped => return,
                 // The watch's queue has overflowed, but the history may still have the missing changes.
-                Error::Lagged if self.applied_revision() > start_revision => self.applied_revision(),
+                Error::Lagged if was_watching || self.applied_revision() > start_revision => self.applied_revision(),
                 error => {
                     tracing::debug!(%error, "the watch of the store fell behind; reloading the caches");
                     let _loading = store.begin_loading();

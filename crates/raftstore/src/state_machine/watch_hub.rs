@@ -168,7 +168,8 @@ impl WatchHub {
         for commit in inner.replay_window.commits_since(from)? {
             items.extend(events_under_prefix(commit, &prefix).map(|events| (commit.revision, events)));
         }
-        let limit = items.len() + QUEUE_LIMIT;
+        // A long backlog takes long to read, and more events arrive meanwhile.
+        let limit = 2 * items.len() + QUEUE_LIMIT;
         let queue =
             Arc::new(Queue { state: Mutex::new(QueueState { items, close_reason: None, limit }), wake: Notify::new() });
         inner.watchers.entry(prefix.clone()).or_default().push(queue.clone());
