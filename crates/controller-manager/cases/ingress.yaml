@@ -58,7 +58,7 @@ cases:
   - name: a service without endpoints
     key: ns/i
     with: {Service web: {spec: {type: ExternalName}}}
-    want: [{event: 'Warning UnsupportedBackend: service "web" has no endpoints: it is an ExternalName'}]
+    want: [{event: 'Warning UnsupportedBackend: service "web" has no endpoints: it is an ExternalName; an administrator can add the name to allowed-external-names in the ConfigMap kube-system/kybern-ingress'}]
   - name: an older Ingress in another namespace owns the host
     key: ns/i
     objects:
@@ -136,14 +136,14 @@ cases:
     want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/all, which has the host "*.com"'}]
   - name: annotations of ingress-nginx that are not applied are reported
     key: ns/i
-    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/affinity: cookie, nginx.ingress.kubernetes.io/auth-type: basic, kybern.io/manifest: a.yaml}}}}
+    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/load-balance: ewma, nginx.ingress.kubernetes.io/auth-tls-secret: ca, kybern.io/manifest: a.yaml}}}}
     want:
-      - {event: "Warning UnsupportedRestriction: annotation nginx.ingress.kubernetes.io/auth-type may restrict access and cannot be applied, so Kybern denies all requests to this Ingress; remove it, or use another Ingress controller"}
-      - {event: "Warning UnsupportedAnnotation: annotation nginx.ingress.kubernetes.io/affinity is not supported and has no effect"}
+      - {event: "Warning UnsupportedRestriction: annotation nginx.ingress.kubernetes.io/auth-tls-secret may restrict access and cannot be applied, so Kybern denies all requests to this Ingress; remove it, or use another Ingress controller"}
+      - {event: "Warning UnsupportedAnnotation: annotation nginx.ingress.kubernetes.io/load-balance is not supported and has no effect"}
       - {requeue: 1800}
   - name: only Kybern's annotations are reported on another controller's Ingress
     key: ns/i
-    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/auth-type: basic, kybern.io/ssl-redirect: "false"}}, spec: {ingressClassName: nginx}}}
+    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/auth-tls-secret: ca, kybern.io/ssl-redirect: "false"}}, spec: {ingressClassName: nginx}}}
     want: [{event: 'Warning UnsupportedAnnotation: the kybern.io/ annotations have no effect, because Kybern does not serve the class "nginx"'}]
   - name: a load balancer that had the proxy's port first is reported
     key: ns/i
@@ -155,3 +155,18 @@ cases:
           loadBalancer: {ingress: [{ip: 10.0.0.1}]}
           conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: 80/TCP, lastTransitionTime: "2030-01-01T00:00:00Z"}]
     want: [{event: "Warning PortConflict: port 80 of the nodes belongs to Service m/front, which claimed it first; give that Service an address from a pool, or the Ingress proxy other ports"}]
+  - name: authentication that cannot work is reported
+    key: ns/i
+    objects: [{kind: Secret, metadata: {name: users, namespace: ns}, data: {auth: dXNlcjpwbGFpbg==}}]
+    with: {Ingress i: {metadata: {annotations: {kybern.io/auth-type: basic, kybern.io/auth-secret: users, kybern.io/auth-url: "http://login.m.svc/"}}}}
+    want:
+      - {event: "Warning AuthURLNotAllowed: auth-url names login.m.svc, which is not a Service of this namespace, so all requests are denied; an administrator can add the URL to allowed-auth-urls in the ConfigMap kube-system/kybern-ingress"}
+      - {event: 'Warning InvalidPasswords: secret "users": 1 of its hashes are not supported; create them with htpasswd -B, at a cost of at most 14'}
+  - name: a canary without an Ingress for its path is reported
+    key: ns/i
+    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/canary: "true"}}}}
+    want: [{event: 'Warning InvalidPath: path "/" of host "a.com": a canary needs an Ingress with the same path that has no older canary'}]
+  - name: an invalid setting of the proxy is reported
+    key: "policy "
+    objects: [{kind: ConfigMap, metadata: {name: kybern-ingress, namespace: kube-system}, data: {trusted-proxies: all}}]
+    want: [{event: "Warning InvalidSetting: key trusted-proxies is ignored: it must be IP addresses or CIDRs, separated by commas"}]

@@ -1,18 +1,25 @@
 //! Uses EndpointSlices to track the endpoints behind each Service port.
 
+use crate::external_name::ExternalName;
 use arc_swap::ArcSwap;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 pub use kybern_api::ingress::Protocol;
-use kybern_api::ingress::{Backend as ServiceRef, Port};
+use kybern_api::ingress::{Port, ProxyPolicy};
 use kybern_api::object::Object;
 use kybern_client::store::NamespacedName;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 use std::collections::{BTreeSet, HashMap};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+
+/// Returns true if traffic may be sent to an address.
+pub type EndpointFilter = fn(&IpAddr) -> bool;
+
+/// A port of a Service, and `TCP` or `UDP`.
+pub type PortKey = (Port, &'static str);
 
 /// Returns the protocol for a port's `appProtocol`.
 fn parse_app_protocol(app_protocol: &str) -> Protocol {
@@ -23,12 +30,20 @@ fn parse_app_protocol(app_protocol: &str) -> Protocol {
 }
 
 /// A snapshot of a Service port's endpoints.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Endpoints {
     /// Addresses, sorted.
     pub addresses: Vec<SocketAddr>,
     /// The protocol that the endpoints speak.
     pub protocol: Protocol,
+    /// The name under which the addresses must be looked up.
+    pub external_name: Option<Arc<ExternalName>>,
+}
+
+impl Endpoints {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.addresses.is_empty() && self.external_name.is_none()
+    }
 }
 
 /// A port of a Service, with its current endpoints.
@@ -47,11 +62,19 @@ impl Backend {
     pub fn endpoints(&self) -> Arc<Endpoints> {
         self.endpoints.load_full()
     }
+    /// Returns the current endpoints, with the addresses of an external name.
+    pub(crate) async fn resolved_endpoints(&self) -> Arc<Endpoints> {
+        let endpoints = self.endpoints();
+        let Some(name) = &endpoints.external_name else { return endpoints };
+        Arc::new(Endpoints {
+            addresses: Box::pin(name.addresses()).await,
+            protocol: endpoints.protocol,
+            external_name: None,
+        })
+    }
     /// Replaces the endpoints.
     pub fn set_endpoints(&self, endpoints: Endpoints) {
-        if **self.endpoints.load() != endpoints {
-            self.endpoints.store(Arc::new(endpoints));
-        }
+        self.endpoints.store(Arc::new(endpoints));
     }
     /// Returns the index of the endpoint to use next, out of `count` endpoints (round robin).
     pub fn next_endpoint_index(&self, count: usize) -> usize {
@@ -67,20 +90,19 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
 /// The backends in use. They are held weakly, so a backend is dropped once no routing table refers to it.
 #[derive(Debug, Default)]
 pub struct Backends {
-    by_service: HashMap<NamespacedName, HashMap<ServiceRef, Weak<Backend>>>,
+    by_service: HashMap<NamespacedName, HashMap<PortKey, Weak<Backend>>>,
 }
 
 impl Backends {
     /// Returns the backend for a Service port, creating it if needed. The `bool` is true if the backend was just
     /// created, in which case the caller must load its endpoints.
-    pub fn get_or_create(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
-        let service = NamespacedName::new(namespace.clone(), service_ref.service.as_str());
-        let ports = self.by_service.entry(service).or_default();
-        if let Some(backend) = ports.get(service_ref).and_then(Weak::upgrade) {
+    pub fn get_or_create(&mut self, service: &NamespacedName, port: &PortKey) -> (Arc<Backend>, bool) {
+        let ports = self.by_service.entry(service.clone()).or_default();
+        if let Some(backend) = ports.get(port).and_then(Weak::upgrade) {
             return (backend, false);
         }
         let new_backend = Arc::new(Backend::default());
-        ports.insert(service_ref.clone(), Arc::downgrade(&new_backend));
+        ports.insert(port.clone(), Arc::downgrade(&new_backend));
         (new_backend, true)
     }
     /// Removes unused backends.
@@ -90,10 +112,13 @@ impl Backends {
             !ports.is_empty()
         });
     }
+    pub(crate) fn services(&self) -> impl Iterator<Item = &NamespacedName> {
+        self.by_service.keys()
+    }
     /// Returns the backends of a Service.
-    pub fn for_service(&self, service: &NamespacedName) -> impl Iterator<Item = (&ServiceRef, Arc<Backend>)> {
+    pub fn for_service(&self, service: &NamespacedName) -> impl Iterator<Item = (&PortKey, Arc<Backend>)> {
         let ports = self.by_service.get(service).into_iter().flatten();
-        ports.filter_map(|(service_ref, backend)| Some((service_ref, backend.upgrade()?)))
+        ports.filter_map(|(port, backend)| Some((port, backend.upgrade()?)))
     }
 }
 
@@ -113,6 +138,8 @@ struct Service {
 struct ServiceSpec {
     #[serde(rename = "type")]
     kind: String,
+    #[serde(rename = "externalName")]
+    external_name: SmolStr,
     ports: Vec<ServicePort>,
 }
 
@@ -132,28 +159,37 @@ struct ServicePort {
 /// If the Service or a slice cannot be decoded.
 pub fn select_endpoints<'a>(
     service: &Object,
-    port_ref: &Port,
+    (port_ref, transport): &PortKey,
     slices: impl Iterator<Item = &'a Object>,
+    policy: &ProxyPolicy,
+    filter: EndpointFilter,
 ) -> Result<Endpoints, kybern_json::Error> {
     let service_view: Service = service.deserialize()?;
     let is_referenced = |p: &&ServicePort| {
-        matches!(p.protocol.as_str(), "" | "TCP")
+        (p.protocol == *transport || (p.protocol.is_empty() && *transport == "TCP"))
             && match port_ref {
                 Port::Name(name) => p.name == *name,
                 Port::Number(number) => p.port == *number,
             }
     };
-    let Some(port) =
-        service_view.spec.ports.iter().find(is_referenced).filter(|_| service_view.spec.kind != "ExternalName")
-    else {
-        return Ok(Endpoints::default());
-    };
+    let spec = service_view.spec;
+    let port = spec.ports.iter().find(is_referenced);
+    let protocol = port.map(|port| parse_app_protocol(&port.app_protocol)).unwrap_or_default();
+    if spec.kind == "ExternalName" {
+        let number = if let Port::Number(number) = port_ref { Some(*number) } else { port.map(|port| port.port) };
+        let number = number.filter(|_| policy.check_external_name(&spec.external_name).is_ok());
+        let external_name = number.map(|number| ExternalName::new(spec.external_name, number, filter));
+        return Ok(Endpoints { addresses: Vec::new(), protocol, external_name });
+    }
+    let Some(port) = port else { return Ok(Endpoints::default()) };
     let (mut ready_addresses, mut terminating_addresses) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices {
         let slice: EndpointSlice = slice.deserialize()?;
-        let Some(target_port) = slice.port(&port.name, "TCP") else { continue };
+        let Some(target_port) = slice.port(&port.name, transport) else { continue };
         for endpoint in &slice.endpoints {
-            let Some(ip) = endpoint.address() else { continue };
+            let Some(ip) = endpoint.addresses.first().and_then(|text| text.parse().ok()).filter(filter) else {
+                continue;
+            };
             if endpoint.is_ready() {
                 ready_addresses.insert(SocketAddr::new(ip, target_port));
             } else if endpoint.is_serving_terminating() {
@@ -162,7 +198,7 @@ pub fn select_endpoints<'a>(
         }
     }
     let addresses = if ready_addresses.is_empty() { terminating_addresses } else { ready_addresses };
-    Ok(Endpoints { addresses: addresses.into_iter().collect(), protocol: parse_app_protocol(&port.app_protocol) })
+    Ok(Endpoints { addresses: addresses.into_iter().collect(), protocol, external_name: None })
 }
 
 #[cfg(test)]
@@ -181,7 +217,14 @@ mod tests {
         ] } }));
         let slice = object(json!({ "endpoints": endpoints, "ports": [
             { "name": "http", "port": 8080 }, { "name": "grpc", "port": 9090 } ] }));
-        let resolved = super::select_endpoints(&service, port, [&slice].into_iter()).expect("endpoints");
+        let resolved = super::select_endpoints(
+            &service,
+            &(port.clone(), "TCP"),
+            [&slice].into_iter(),
+            &ProxyPolicy::default(),
+            kybern_api::endpoints::is_valid_endpoint_ip,
+        )
+        .expect("endpoints");
         (resolved.addresses.iter().map(ToString::to_string).collect(), resolved.protocol)
     }
 
@@ -205,10 +248,10 @@ mod tests {
     #[test]
     fn unused_backend_is_dropped() {
         let mut backends = Backends::default();
-        let service_ref = ServiceRef { service: "web".into(), port: Port::Number(80) };
-        let (first, is_new) = backends.get_or_create(&"ns".into(), &service_ref);
-        assert!(is_new && !backends.get_or_create(&"ns".into(), &service_ref).1);
         let (web, other) = (NamespacedName::new("ns", "web"), NamespacedName::new("other", "web"));
+        let port = (Port::Number(80), "TCP");
+        let (first, is_new) = backends.get_or_create(&web, &port);
+        assert!(is_new && !backends.get_or_create(&web, &port).1);
         assert_eq!((backends.for_service(&web).count(), backends.for_service(&other).count()), (1, 0));
         drop(first);
         backends.remove_unused();

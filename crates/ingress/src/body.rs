@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::pin::Pin;
@@ -17,15 +18,16 @@ pub(crate) enum Error {
     TooLarge,
     /// The client's body is incomplete.
     #[error("the client did not send the whole body")]
-    Client(#[from] hyper::Error),
+    Client(#[from] Box<dyn std::error::Error + Send + Sync>),
 }
 
 struct BodyState {
-    body: Incoming,
+    body: Either<Incoming, Full<Bytes>>,
     /// The number of bytes left before the size limit is reached, or `None` if there is no limit.
     remaining: Option<u64>,
     too_large: bool,
     has_been_read: bool,
+    has_ended: bool,
     made_progress: bool,
 }
 
@@ -33,14 +35,35 @@ struct BodyState {
 #[derive(Clone)]
 pub(crate) struct SharedBody(Arc<Mutex<BodyState>>);
 
+impl From<Bytes> for SharedBody {
+    fn from(bytes: Bytes) -> Self {
+        Self::with_source(Either::Right(Full::new(bytes)), None)
+    }
+}
+
 impl SharedBody {
     pub(crate) fn new(body: Incoming, limit: Option<u64>) -> Self {
-        let state = BodyState { body, remaining: limit, too_large: false, has_been_read: false, made_progress: false };
+        Self::with_source(Either::Left(body), limit)
+    }
+    fn with_source(body: Either<Incoming, Full<Bytes>>, limit: Option<u64>) -> Self {
+        let state = BodyState {
+            body,
+            remaining: limit,
+            too_large: false,
+            has_been_read: false,
+            has_ended: false,
+            made_progress: false,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
     /// Returns true if another attempt can still send the whole body.
     pub(crate) fn is_replayable(&self) -> bool {
         !self.0.lock().has_been_read
+    }
+    /// Returns true if the whole body has been sent.
+    pub(crate) fn is_sent(&self) -> bool {
+        let state = self.0.lock();
+        state.has_ended || state.body.is_end_stream()
     }
     /// Returns true if the body exceeded its size limit.
     pub(crate) fn is_too_large(&self) -> bool {
@@ -58,7 +81,10 @@ impl Body for SharedBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let mut state = self.0.lock();
-        let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else {
+            state.has_ended = true;
+            return Poll::Ready(None);
+        };
         let frame = frame?;
         (state.has_been_read, state.made_progress) = (true, true);
         if let (Some(remaining), Some(data)) = (state.remaining, frame.data_ref()) {

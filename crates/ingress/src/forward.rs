@@ -1,27 +1,24 @@
 //! Sends a request to one of its Service's endpoints, and retries with another endpoint if that is safe.
 
-use crate::backend::{Protocol, cookie_value};
+use crate::backend::Protocol;
+use crate::backend_tls::{BackendNames, BackendTls, Dialer};
 use crate::body::SharedBody;
-use crate::headers::{self, ClientInfo};
 use crate::http1::{Http1Pool, UpstreamBody};
 use crate::http2::Http2Pool;
 use crate::proxy::{ErrorResponse, ResponseBody, streamed_body};
-use crate::routes::Target;
-use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, TRANSFER_ENCODING};
+use crate::target::Target;
+use crate::{headers, session};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, request};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body;
 use hyper_util::rt::TokioIo;
-use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Timeout for connecting to an endpoint. It is short because pods are on the cluster network.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bounds on the number of attempts per request. If there is only one endpoint, it is tried twice, because the first
 /// attempt may hit an idle connection that has just been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
@@ -31,6 +28,8 @@ const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
 pub(crate) struct Upstream {
     http1: Arc<Http1Pool>,
     http2: Http2Pool,
+    /// The settings for TLS backends whose target has none.
+    unverified_tls: Arc<BackendTls>,
     tunnels: TaskTracker,
     cancel: CancellationToken,
 }
@@ -38,22 +37,23 @@ pub(crate) struct Upstream {
 /// A request that can be sent to any endpoint.
 pub(crate) struct UpstreamRequest<'a> {
     pub(crate) target: &'a Target,
-    pub(crate) head: request::Parts,
-    /// The host as the client sent it. It is forwarded in `Host` and `X-Forwarded-Host`.
-    pub(crate) host: Option<HeaderValue>,
+    pub(crate) method: &'a Method,
+    /// The headers for the backend, including `Host`.
+    pub(crate) headers: &'a HeaderMap,
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
-    pub(crate) client_info: &'a ClientInfo,
-    /// If the client asked for an upgrade: the requested protocol, and the future that yields the client's connection.
-    pub(crate) upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
+    pub(crate) is_client_tls: bool,
+    /// If the client asked for an upgrade: the future that yields the client's connection.
+    pub(crate) upgrade: Option<hyper::upgrade::OnUpgrade>,
 }
 
 impl Upstream {
     /// Creates the connection pools. Upgraded connections end when `cancel` is cancelled.
     pub(crate) fn new(cancel: CancellationToken) -> Self {
-        let http1 = Http1Pool::new(CONNECT_TIMEOUT, cancel.clone());
-        let http2 = Http2Pool::new(CONNECT_TIMEOUT, cancel.clone());
-        Self { http1, http2, tunnels: TaskTracker::new(), cancel }
+        let http1 = Http1Pool::new(cancel.clone());
+        let http2 = Http2Pool::new(cancel.clone());
+        let unverified_tls = Arc::new(BackendTls::new(BackendNames::default(), None, None));
+        Self { http1, http2, unverified_tls, tunnels: TaskTracker::new(), cancel }
     }
 
     /// Sends a request and returns the backend's response.
@@ -62,25 +62,17 @@ impl Upstream {
     /// If the request cannot be forwarded. The error is the response to send to the client.
     pub(crate) async fn send(
         &self,
-        mut upstream_request: UpstreamRequest<'_>,
+        upstream_request: UpstreamRequest<'_>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let target = upstream_request.target;
-        let endpoints = target.backend.endpoints();
+        if let Some(failure) = &target.failure {
+            return Err(failure.clone());
+        }
+        let endpoints = target.backend.resolved_endpoints().await;
         let endpoint_count = endpoints.addresses.len();
-        let session_cookie_name = target.settings.sticky_sessions.then(|| cookie_name(target));
-        let session_cookie =
-            session_cookie_name.as_ref().and_then(|name| headers::cookie(&upstream_request.head.headers, name));
-        let sticky_index =
-            session_cookie.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
+        let sticky_index = session::endpoint_index(target, &endpoints, upstream_request.headers);
         let first_index = sticky_index.unwrap_or_else(|| target.backend.next_endpoint_index(endpoint_count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
-        let upgrade_protocol = upstream_request.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
-        headers::prepare_request(
-            &mut upstream_request.head,
-            upstream_request.host.as_ref(),
-            upstream_request.client_info,
-            upgrade_protocol.as_ref(),
-        );
         let mut error_response =
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
         let attempts = if endpoint_count == 0 { 0 } else { endpoint_count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
@@ -89,18 +81,13 @@ impl Upstream {
             match self.send_to_endpoint(&upstream_request, endpoint, protocol).await {
                 Ok(mut response) => {
                     let has_valid_cookie = sticky_index.is_some() && attempt == 0;
-                    if let Some(name) = session_cookie_name.filter(|_| !has_valid_cookie) {
-                        set_session_cookie(
-                            &mut response,
-                            &name,
-                            &endpoint,
-                            upstream_request.client_info.connection.tls,
-                        );
+                    if !has_valid_cookie {
+                        session::set_cookie(target, &endpoint, upstream_request.is_client_tls, response.headers_mut());
                     }
                     return Ok(self.response_for_client(response, upstream_request.upgrade));
                 }
                 Err(failure) => {
-                    let can_retry = failure.unsent || upstream_request.head.method.is_idempotent();
+                    let can_retry = failure.unsent || upstream_request.method.is_idempotent();
                     error_response = failure.error_response;
                     if failure.is_fatal || !can_retry || !upstream_request.body.is_replayable() {
                         break;
@@ -117,15 +104,18 @@ impl Upstream {
         endpoint: SocketAddr,
         protocol: Protocol,
     ) -> Result<Response<UpstreamBody>, AttemptError> {
+        let target = upstream_request.target;
+        let tls = target.tls.as_ref().or(protocol.is_tls().then_some(&self.unverified_tls));
+        let dialer = Dialer { endpoint, tls, timeout: target.settings.connect_timeout };
         let request = upstream_request
             .build_for_endpoint(endpoint, protocol)
             .map_err(|e| AttemptError::fatal(ErrorResponse::unsendable(&e)))?;
         let response_future = pin!(async {
             let result = if protocol.is_http2() {
-                let result = self.http2.send(endpoint, protocol.is_tls(), request).await;
+                let result = self.http2.send(dialer, request).await;
                 result.map(|response| response.map(UpstreamBody::from))
             } else {
-                self.http1.send(endpoint, protocol.is_tls(), request).await
+                self.http1.send(dialer, request).await
             };
             result.map_err(|e| AttemptError::retryable(&e, e.is_unsent()))
         });
@@ -145,7 +135,7 @@ impl Upstream {
     fn response_for_client(
         &self,
         mut response: Response<UpstreamBody>,
-        upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
+        upgrade: Option<hyper::upgrade::OnUpgrade>,
     ) -> Response<ResponseBody> {
         if headers::has_unsupported_coding(response.headers()) {
             return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend used an unsupported transfer coding")
@@ -156,7 +146,7 @@ impl Upstream {
             *response.version_mut() = Version::default();
             return response.map(streamed_body);
         }
-        let Some((_, client)) = upgrade else {
+        let Some(client) = upgrade else {
             return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unexpectedly").into();
         };
         let backend = hyper::upgrade::on(&mut response);
@@ -180,16 +170,16 @@ impl Upstream {
 impl UpstreamRequest<'_> {
     fn build_for_endpoint(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
         let mut request = Request::new(self.body.clone());
-        *request.method_mut() = self.head.method.clone();
+        *request.method_mut() = self.method.clone();
         // hyper consumes the headers, and a retry needs them again.
-        *request.headers_mut() = self.head.headers.clone();
+        *request.headers_mut() = self.headers.clone();
         if protocol.is_http2() {
             // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
-            let authority = match &self.host {
+            let authority = match self.headers.get(HOST) {
                 Some(host) => Authority::try_from(host.as_bytes())?,
                 None => Authority::try_from(endpoint.to_string())?,
             };
-            let scheme = if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP };
+            let scheme = if protocol.is_tls() || self.target.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
             let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone());
             *request.uri_mut() = uri.build()?;
             *request.version_mut() = Version::HTTP_2;
@@ -207,7 +197,7 @@ impl UpstreamRequest<'_> {
         {
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        if self.host.is_none() {
+        if !self.headers.contains_key(HOST) {
             request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.to_string())?);
         }
         Ok(request)
@@ -264,27 +254,14 @@ async fn with_idle_timeout<T>(
     mut response_future: impl Future<Output = T> + Unpin,
     request: &UpstreamRequest<'_>,
 ) -> Option<T> {
+    let settings = &request.target.settings;
     loop {
-        if let Ok(result) = tokio::time::timeout(request.target.settings.timeout, &mut response_future).await {
+        let timeout = settings.send_timeout.filter(|_| !request.body.is_sent()).unwrap_or(settings.timeout);
+        if let Ok(result) = tokio::time::timeout(timeout, &mut response_future).await {
             return Some(result);
         }
         if !request.body.take_progress() {
             return None;
         }
-    }
-}
-
-/// Returns the name of a target's session cookie. Each Service in an Ingress gets a different name.
-fn cookie_name(target: &Target) -> String {
-    let key = format!("{} {:?}", target.route.ingress, target.service);
-    format!("kybern-{}", hex::encode(&Sha256::digest(key)[..4]))
-}
-
-fn set_session_cookie(response: &mut Response<UpstreamBody>, name: &str, endpoint: &SocketAddr, tls: bool) {
-    let secure = if tls { "; Secure" } else { "" };
-    let text = format!("{name}={}; Path=/; HttpOnly; SameSite=Lax{secure}", cookie_value(endpoint));
-    // The value consists of valid characters, so this cannot fail.
-    if let Ok(value) = HeaderValue::from_str(&text) {
-        response.headers_mut().append(SET_COOKIE, value);
     }
 }

@@ -1,5 +1,6 @@
 //! Changes that a proxy makes to the headers of requests and responses.
 
+use crate::proxy::ErrorResponse;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
     UPGRADE,
@@ -25,8 +26,8 @@ const HTTP_PROTOCOLS: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 
@@ -80,6 +81,18 @@ fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl
     headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim)
 }
 
+/// Returns true for the headers that routes must not set. A wrong length would let one namespace's response spill
+/// into the next request on a connection that an outer proxy shares.
+pub(crate) fn affects_framing(name: &HeaderName) -> bool {
+    name == CONTENT_LENGTH || HOP_BY_HOP.contains(name)
+}
+
+/// Replaces a header.
+pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) -> Result<(), ErrorResponse> {
+    headers.insert(name, HeaderValue::try_from(value).map_err(|e| ErrorResponse::unsendable(&e.into()))?);
+    Ok(())
+}
+
 /// Removes the headers that concern only the connection.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have none of them, and comparing names is cheaper than hashing them.
@@ -125,6 +138,8 @@ pub(crate) fn prepare_request(
     if let Some(host) = host {
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(HOST, host.clone());
+    } else {
+        headers.remove(FORWARDED_HOST);
     }
 }
 

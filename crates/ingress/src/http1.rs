@@ -4,6 +4,7 @@
 //! A connection has no task of its own, because switching between tasks is a large part of a request's cost. The task
 //! that serves the client polls it: first while it waits for the response, then through the response's body.
 
+use crate::backend_tls::{Dialer, PoolKey};
 use crate::body::SharedBody;
 use crate::forward::SendError;
 use bytes::Bytes;
@@ -13,26 +14,19 @@ use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use kybern_client::http::insecure_tls_config;
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::io;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
+use tokio::time::{Instant, sleep};
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for a TLS handshake with an endpoint.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which expired and closed connections are removed from the pool.
@@ -40,13 +34,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of idle connections per endpoint. It is the default of ingress-nginx.
 const MAX_IDLE_CONNECTIONS: usize = 320;
 
-/// An endpoint's address, and whether the connection uses TLS.
-type PoolKey = (SocketAddr, bool);
-
 /// The idle HTTP/1.1 connections.
 pub(crate) struct Http1Pool {
-    connect_timeout: Duration,
-    tls: TlsConnector,
     /// Each endpoint's connections with the time at which they became idle, oldest first. Only the sweep task removes
     /// keys, and it runs as long as there are any.
     idle: Mutex<HashMap<PoolKey, Vec<(Connection, Instant)>>>,
@@ -61,26 +50,24 @@ impl std::fmt::Debug for Http1Pool {
 
 impl Http1Pool {
     /// Creates an empty pool. Idle connections are closed when `cancel` is cancelled.
-    pub(crate) fn new(connect_timeout: Duration, cancel: CancellationToken) -> Arc<Self> {
-        let tls = TlsConnector::from(insecure_tls_config(&[b"http/1.1"]));
-        Arc::new(Self { connect_timeout, tls, idle: Mutex::default(), cancel })
+    pub(crate) fn new(cancel: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { idle: Mutex::default(), cancel })
     }
 
     /// Sends a request to an endpoint, optionally over TLS, and returns the response.
     pub(crate) async fn send(
         self: &Arc<Self>,
-        endpoint: SocketAddr,
-        tls: bool,
+        dialer: Dialer<'_>,
         mut request: Request<SharedBody>,
     ) -> Result<Response<UpstreamBody>, SendError> {
-        let (key, request_body) = ((endpoint, tls), request.body().clone());
+        let (key, request_body) = (dialer.pool_key(), request.body().clone());
         let mut idle_connection = self.take(key);
         let (connection, response) = loop {
             let is_reused = idle_connection.is_some();
             let mut connection = match idle_connection.take() {
                 Some(connection) => connection,
                 // Boxing keeps the large state of a TLS handshake out of every request's future.
-                None => Box::pin(self.connect(endpoint, tls)).await?,
+                None => Box::pin(Self::connect(dialer)).await?,
             };
             let result = connection.send(request).await;
             match result {
@@ -99,15 +86,11 @@ impl Http1Pool {
         Ok(response.map(|body| UpstreamBody { body, pooled }))
     }
 
-    async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<Connection, SendError> {
-        let stream = timeout(self.connect_timeout, TcpStream::connect(endpoint)).await.map_err(io::Error::from)??;
-        stream.set_nodelay(true)?;
-        if !tls {
-            return Connection::new(stream).await;
+    async fn connect(dialer: Dialer<'_>) -> Result<Connection, SendError> {
+        match dialer.connect(Some("http/1.1")).await? {
+            Either::Left(plain) => Connection::new(plain).await,
+            Either::Right(tls) => Connection::new(tls).await,
         }
-        let tls_handshake = self.tls.connect(ServerName::IpAddress(endpoint.ip().into()), stream);
-        let stream = timeout(HANDSHAKE_TIMEOUT, tls_handshake).await.map_err(io::Error::from)??;
-        Connection::new(stream).await
     }
 
     /// Takes the most recently used connection that is still open, so that surplus connections expire.

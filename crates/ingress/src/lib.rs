@@ -12,10 +12,16 @@
 //! - Without an Ingress to serve, no port is open and no endpoints are watched.
 //! - At most one frame of a request's body is in memory.
 
+mod access;
 pub mod backend;
+mod backend_tls;
 mod body;
+mod canary;
 mod certificate_sources;
+mod client_address;
 mod controller;
+mod cors;
+mod external_name;
 mod forward;
 mod headers;
 mod http1;
@@ -23,12 +29,20 @@ mod http2;
 mod listeners;
 mod metrics;
 mod path;
+mod ports;
 pub mod proxy;
+mod request;
+mod resolver;
 mod rewrite;
 pub mod routes;
 mod secrets;
+mod session;
+mod target;
 pub mod tls;
+mod tunnel;
 
 pub use controller::{Ingress, Sources};
-pub use listeners::{Config, Listeners};
+pub use external_name::ExternalName;
+pub use listeners::{Config, Listener, PortRole};
 pub use metrics::{Metrics, RouteLabels};
+pub use target::Target;

@@ -2,28 +2,34 @@
 
 use crate::headers::ClientInfo;
 use crate::proxy::{ClientConnection, Proxy, ResponseBody};
+use crate::tunnel::ClientStream;
+use crate::{client_address, tunnel};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kybern_api::ingress::ranges_contain;
 use rustls::ServerConfig;
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Maximum number of open connections. Additional connections wait in the listen backlog.
+/// Maximum number of open connections on a socket. Additional connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 8192;
-/// Timeout for a TLS handshake.
+const LISTEN_BACKLOG: i32 = 1024;
+/// Idle time after which the kernel checks that a client still exists. Tunnels have no other timeout.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(120);
+/// Timeout for a TLS handshake, and for each step before it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving a request's headers, including the time that the connection is idle before the request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,32 +53,40 @@ pub struct Config {
     pub https: SocketAddr,
 }
 
-/// The bound HTTP and HTTPS sockets.
-#[derive(Debug)]
-pub struct Listeners {
-    http: TcpListener,
-    https: TcpListener,
+/// The traffic that a socket receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum PortRole {
+    /// The HTTP port of the Ingresses.
+    Http,
+    /// The HTTPS port of the Ingresses.
+    Https,
 }
 
-impl Listeners {
-    /// Opens both ports.
+/// A bound TCP socket.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    role: PortRole,
+}
+
+impl Listener {
+    /// Opens a port.
     ///
     /// # Errors
-    /// If a port is in use.
-    pub async fn bind(config: &Config) -> io::Result<Self> {
-        let bind = async |address: SocketAddr| {
-            TcpListener::bind(address)
-                .await
-                .map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
-        };
-        Ok(Self { http: bind(config.http).await?, https: bind(config.https).await? })
+    /// If the port is in use.
+    pub fn bind(address: SocketAddr, role: PortRole) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(LISTEN_BACKLOG)?;
+        Ok(Self { socket: TcpListener::from_std(socket.into())?, role })
     }
-    /// Returns the bound HTTP and HTTPS addresses.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// If the sockets are closed.
-    pub fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
-        Ok((self.http.local_addr()?, self.https.local_addr()?))
+    /// If the socket is closed.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
     }
     /// Serves until `cancel` is cancelled, then waits for the requests in progress to complete.
     // The body of an `async fn`, with all that it awaits or spawns, is compiled in the crate that polls it. The node
@@ -87,44 +101,37 @@ impl Listeners {
         Box::pin(self.serve_until_cancelled(proxy, tls, cancel))
     }
     async fn serve_until_cancelled(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
-        let server = ConnectionServer {
-            proxy,
-            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            tracker: TaskTracker::new(),
-            cancel: cancel.clone(),
-        };
-        let accept_loops = async {
-            tokio::join!(
-                server.accept_connections(&self.http, None),
-                server.accept_connections(&self.https, Some(TlsAcceptor::from(tls)))
-            );
-        };
-        cancel.run_until_cancelled(accept_loops).await;
-        drop((self.http, self.https));
-        server.tracker.close();
-        server.tracker.wait().await;
+        let (server, tracker) = (ConnectionServer { proxy, tls, role: self.role, cancel }, TaskTracker::new());
+        server.cancel.run_until_cancelled(server.accept_connections(self.socket, &tracker)).await;
+        tracker.close();
+        tracker.wait().await;
     }
 }
 
 #[derive(Clone)]
 struct ConnectionServer {
     proxy: Arc<Proxy>,
-    permits: Arc<Semaphore>,
-    tracker: TaskTracker,
+    /// The TLS configuration for the hosts of Ingresses.
+    tls: Arc<ServerConfig>,
+    role: PortRole,
     cancel: CancellationToken,
 }
 
 impl ConnectionServer {
-    async fn accept_connections(&self, listener: &TcpListener, tls: Option<TlsAcceptor>) {
-        let port = listener.local_addr().map_or(0, |a| a.port());
-        loop {
-            // The semaphore is never closed.
-            let Ok(permit) = self.permits.clone().acquire_owned().await else { return };
+    async fn accept_connections(&self, listener: TcpListener, tracker: &TaskTracker) {
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        // The semaphore is never closed.
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    let client_connection =
-                        ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
-                    self.tracker.spawn(self.clone().handle_connection(stream, client_connection, tls.clone(), permit));
+                    // Polling a cancellation token takes its lock. To avoid contention, each connection has its own.
+                    let server = Self { cancel: self.cancel.child_token(), ..self.clone() };
+                    tracker.spawn(async move {
+                        if let Err(e) = server.handle_connection(stream, peer).await {
+                            tracing::debug!(%peer, "a connection failed: {e}");
+                        }
+                        drop(permit);
+                    });
                 }
                 Err(e) => {
                     tracing::debug!("cannot accept a connection: {e}");
@@ -134,37 +141,49 @@ impl ConnectionServer {
         }
     }
 
-    async fn handle_connection(
-        self,
-        stream: TcpStream,
-        client_connection: ClientConnection,
-        tls: Option<TlsAcceptor>,
-        _permit: OwnedSemaphorePermit,
-    ) {
-        if let Err(e) = stream.set_nodelay(true) {
-            tracing::debug!(client = %client_connection.client, "cannot set TCP_NODELAY: {e}");
-        }
-        let mut client = ClientInfo::new(client_connection);
-        let Some(tls) = tls else { return self.serve_http1(stream, client).await };
-        let handshake =
-            self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await;
-        match handshake {
-            Some(Ok(Ok(stream))) => {
-                let session = stream.get_ref().1;
-                client.tls_namespace = session.server_name().and_then(|name| self.proxy.namespace_of(name));
-                if session.alpn_protocol() == Some(b"h2") {
-                    self.serve_http2(stream, client).await;
-                } else {
-                    self.serve_http1(stream, client).await;
-                }
-            }
-            Some(Ok(Err(e))) => tracing::debug!(client = %client_connection.client, "the TLS handshake failed: {e}"),
-            Some(Err(_)) => tracing::debug!(client = %client_connection.client, "the TLS handshake timed out"),
-            None => {}
-        }
+    /// Awaits a step of a connection, unless the proxy stops first.
+    async fn unless_stopped<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        self.cancel.run_until_cancelled(step).await.unwrap_or_else(|| Err(io::Error::other("the port was closed")))
     }
 
-    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientInfo) {
+    async fn handshake<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, self.unless_stopped(step)).await?
+    }
+
+    async fn handle_connection(self, mut stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
+        let (local, mut client) = (stream.local_addr()?, peer.ip().to_canonical());
+        if ranges_contain(&self.proxy.routes().policy.proxy_protocol_sources, client) {
+            client =
+                self.handshake(client_address::read_proxy_header(&mut stream)).await?.unwrap_or(client).to_canonical();
+        }
+        let info = ClientInfo::new(ClientConnection { client, port: local.port(), tls: self.role == PortRole::Https });
+        if info.connection.tls {
+            return Box::pin(self.serve_tls(stream, info)).await;
+        }
+        self.serve_http1(stream, info).await;
+        Ok(())
+    }
+
+    async fn serve_tls(self, stream: TcpStream, mut info: ClientInfo) -> io::Result<()> {
+        let (name, stream) = self.handshake(Box::pin(tunnel::peek_server_name(stream))).await?;
+        let passthrough = self.proxy.routes().passthrough(&name).cloned();
+        if let Some(target) = passthrough {
+            return self
+                .unless_stopped(Box::pin(tunnel::forward(stream, info.connection.client, &target, false)))
+                .await;
+        }
+        let stream = self.handshake(Box::pin(TlsAcceptor::from(self.tls.clone()).accept(stream))).await?;
+        info.tls_namespace = self.proxy.routes().namespace_of(&name).cloned();
+        match stream.get_ref().1.alpn_protocol() {
+            Some(b"h2") => self.serve_http2(stream, info).await,
+            _ => self.serve_http1(stream, info).await,
+        }
+        Ok(())
+    }
+
+    async fn serve_http1(self, stream: impl ClientStream, client: ClientInfo) {
         let client_connection = client.connection;
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
@@ -172,7 +191,7 @@ impl ConnectionServer {
         self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
-    async fn serve_http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientInfo) {
+    async fn serve_http2(self, stream: impl ClientStream, client: ClientInfo) {
         let client_connection = client.connection;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
@@ -208,11 +227,9 @@ impl ConnectionServer {
         C: Future<Output = hyper::Result<()>>,
     {
         let mut connection = pin!(connection);
-        // Polling a cancellation token takes its lock. To avoid contention, each connection has its own child token.
-        let cancel = self.cancel.child_token();
         let result = tokio::select! {
             result = &mut connection => Ok(result),
-            () = cancel.cancelled() => {
+            () = self.cancel.cancelled() => {
                 shut_down(connection.as_mut());
                 tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }

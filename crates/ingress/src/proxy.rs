@@ -5,19 +5,19 @@ use crate::forward::{Upstream, UpstreamRequest};
 use crate::headers::{self, ClientInfo};
 use crate::http1::UpstreamBody;
 use crate::metrics::{Metrics, RouteLabels, RouteSeries};
-use crate::path;
-use crate::rewrite;
-use crate::routes::{RouteMatch, Table, Target};
+use crate::request::ClientRequest;
+use crate::routes::{RouteMatch, Table};
+use crate::target::Target;
 use crate::tls::Certificates;
+use crate::{canary, client_address, cors, path, rewrite};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
-use http::uri::{Authority, PathAndQuery};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use kybern_api::ingress::PathRegex;
-use smol_str::SmolStr;
+use kybern_api::ingress::{PathRegex, ranges_contain};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -30,16 +30,27 @@ pub(crate) fn streamed_body(body: UpstreamBody) -> ResponseBody {
     Either::Left(body)
 }
 
-/// An error response from the proxy itself.
+/// An error or a redirect from the proxy itself.
 #[derive(Debug, Clone)]
 pub(crate) struct ErrorResponse {
     status: StatusCode,
     text: &'static str,
+    header: Option<Box<(HeaderName, HeaderValue)>>,
 }
 
 impl ErrorResponse {
-    pub(crate) fn new(status: StatusCode, text: &'static str) -> Self {
-        Self { status, text }
+    pub(crate) const fn new(status: StatusCode, text: &'static str) -> Self {
+        Self { status, text, header: None }
+    }
+    pub(crate) fn with_header(self, name: HeaderName, value: String) -> Self {
+        match HeaderValue::try_from(value) {
+            Ok(value) => Self { header: Some(Box::new((name, value))), ..self },
+            Err(error) => Self::unsendable(&error.into()),
+        }
+    }
+    pub(crate) fn redirect(code: u16, location: String) -> Self {
+        Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), "see the Location header")
+            .with_header(LOCATION, location)
     }
     pub(crate) fn too_large() -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large")
@@ -56,6 +67,7 @@ impl From<ErrorResponse> for Response<ResponseBody> {
         let mut response = Response::new(Either::Right(Full::from(text)));
         *response.status_mut() = error.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        response.headers_mut().extend(error.header.map(|header| *header));
         response
     }
 }
@@ -69,14 +81,6 @@ pub struct Proxy {
     upstream: Upstream,
     /// The HTTPS port to which plain HTTP requests are redirected.
     tls_port: u16,
-}
-
-/// The host that a request asks for.
-struct RequestHost {
-    /// The host and port as the client sent them. `None` for an HTTP/1.0 request without a host.
-    raw: Option<HeaderValue>,
-    /// The host in lower case, without the port.
-    host: String,
 }
 
 impl Proxy {
@@ -98,10 +102,6 @@ impl Proxy {
     /// Returns the current routes.
     pub(crate) fn routes(&self) -> Arc<Table> {
         self.table.load_full()
-    }
-    /// Returns the namespace that owns a host.
-    pub(crate) fn namespace_of(&self, host: &str) -> Option<SmolStr> {
-        self.table.load().namespace_of(&host.to_ascii_lowercase()).cloned()
     }
 
     /// Handles a request.
@@ -130,96 +130,131 @@ impl Proxy {
     /// Handles a request and sets `matched_target` to the target of its route, even if the request fails.
     async fn route_and_forward<'a>(
         &self,
-        mut request: Request<Incoming>,
-        client_info: &ClientInfo,
+        request: Request<Incoming>,
+        peer: &ClientInfo,
         table: &'a Table,
         matched_target: &mut Option<&'a Target>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let requested_host = request_host(&request)?;
-        if request.method() == Method::CONNECT {
+        let (head, body) = request.into_parts();
+        let forwarded = match ranges_contain(&table.policy.trusted_proxies, peer.connection.client) {
+            true => Some(ClientInfo::new(client_address::from_headers(&table.policy, peer.connection, &head.headers)?)),
+            false => None,
+        };
+        let uri = head.uri.clone();
+        let mut request = ClientRequest::new(head, forwarded.as_ref().unwrap_or(peer))?;
+        if request.head.method == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
-        if headers::has_unsupported_coding(request.headers()) {
+        if headers::has_unsupported_coding(&request.head.headers) {
             return Err(ErrorResponse::new(StatusCode::NOT_IMPLEMENTED, "the transfer coding is not supported"));
         }
-        let decoded_path = path::normalize(request.uri().path());
+        let decoded_path = path::normalize(uri.path());
         check_unambiguous(&decoded_path)?;
-        let (target, path_regex) = match table.find(&requested_host.host, &decoded_path) {
-            RouteMatch::Target(target, path_regex) => (target, path_regex),
-            RouteMatch::NoService => {
-                return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
-            }
-            RouteMatch::PathTooLong => {
-                return Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long"));
-            }
-            RouteMatch::NotFound => {
-                return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path"));
-            }
-        };
+        let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
         *matched_target = Some(target);
-        check_access(target, client_info)?;
-        if !client_info.connection.tls
-            && target.settings.ssl_redirect
-            && self.certificates.find(&requested_host.host).is_some()
-        {
-            return self.redirect_to_https(&requested_host, request.uri());
+        target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
+        self.check_redirects(target, &request)?;
+        let cors = target.settings.cors.as_deref();
+        // Browsers send no credentials in a preflight request, so it is answered without authentication.
+        let mut response = if cors.is_some() && cors::is_preflight(&request.head) {
+            let mut response = Response::new(Either::Right(Full::default()));
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            response
+        } else {
+            let path = upstream_path(&uri, &decoded_path, target, path_regex)?;
+            self.forward(target, &mut request, path, body).await.unwrap_or_else(Into::into)
+        };
+        for (name, value) in &request.response_headers {
+            response.headers_mut().append(name, value.clone());
         }
-        check_content_length(&request, target)?;
-        let path = upstream_path(request.uri(), &decoded_path, target, path_regex)?;
-        let upgrade = headers::requested_upgrade(request.version(), request.headers());
-        let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
-        let (head, body) = request.into_parts();
-        let body = SharedBody::new(body, target.settings.max_body_size);
-        self.upstream
-            .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, client_info, upgrade })
-            .await
+        if let Some(cors) = cors {
+            cors::apply(cors, &request.head, response.headers_mut());
+        }
+        Ok(response)
     }
 
-    fn redirect_to_https(
+    /// Authenticates a request, and sends it to the target's backend.
+    async fn forward(
         &self,
-        requested_host: &RequestHost,
-        uri: &Uri,
+        target: &Target,
+        request: &mut ClientRequest<'_>,
+        path: PathAndQuery,
+        body: Incoming,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
-        let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested_host.host));
-        let location = location.map_err(|e| ErrorResponse::unsendable(&e.into()))?;
-        let mut response: Response<ResponseBody> =
-            ErrorResponse::new(StatusCode::PERMANENT_REDIRECT, "use HTTPS").into();
-        response.headers_mut().insert(LOCATION, location);
-        Ok(response)
+        check_content_length(&request.head.headers, target)?;
+        let protocol = headers::requested_upgrade(request.head.version, &request.head.headers);
+        // This comes first, so that a client's `Connection` header cannot remove the headers that are added below.
+        headers::prepare_request(&mut request.head, request.raw_host.as_ref(), request.client, protocol.as_ref());
+        for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
+            Box::pin(guard.authenticate(request, &self.upstream)).await?;
+        }
+        if let Some(host) = &target.settings.upstream_host {
+            headers::set(&mut request.head.headers, HOST, host)?;
+        }
+        if let Some(prefix) = &target.settings.forwarded_prefix {
+            headers::set(&mut request.head.headers, HeaderName::from_static("x-forwarded-prefix"), prefix)?;
+        }
+        let upstream_request = UpstreamRequest {
+            target,
+            upgrade: protocol.and_then(|_| request.head.extensions.remove()),
+            method: &request.head.method,
+            headers: &request.head.headers,
+            path,
+            body: SharedBody::new(body, target.settings.max_body_size),
+            is_client_tls: request.client.connection.tls,
+        };
+        self.upstream.send(upstream_request).await
+    }
+
+    /// Fails with the redirect that the annotations ask for.
+    fn check_redirects(&self, target: &Target, request: &ClientRequest<'_>) -> Result<(), ErrorResponse> {
+        let (settings, redirects) = (&target.settings, &target.settings.redirects);
+        let has_https = || settings.ssl_passthrough || self.certificates.find(&request.host).is_some();
+        if !request.client.connection.tls && (redirects.force_https || (settings.ssl_redirect && has_https())) {
+            let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
+            return Err(ErrorResponse::redirect(
+                308,
+                format!("https://{}{port}{}", request.host, request.path_and_query()),
+            ));
+        }
+        match (redirects.location(), &redirects.app_root) {
+            (Some((location, code)), _) => Err(ErrorResponse::redirect(code, request.expand(location))),
+            (None, Some(root)) if request.head.uri.path() == "/" => Err(ErrorResponse::redirect(302, root.clone())),
+            _ => Ok(()),
+        }
     }
 }
 
-/// Returns the requested host, from the request's URI or else from its `Host` header. Several `Host` headers are an
-/// error.
-fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorResponse> {
-    let bad_request = |text| ErrorResponse::new(StatusCode::BAD_REQUEST, text);
-    let mut host_headers = request.headers().get_all(HOST).into_iter();
-    let header = host_headers.next();
-    if host_headers.next().is_some() {
-        return Err(bad_request("the request has several Host headers"));
+/// Browsers reuse a connection for all hosts that its certificate covers. After this response they open a new one.
+pub(crate) const MISDIRECTED: ErrorResponse =
+    ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
+
+/// Returns the target of a request that has arrived from `peer`, and the regular expression that matched its path.
+fn route<'a>(
+    table: &'a Table,
+    request: &ClientRequest<'_>,
+    peer: &ClientInfo,
+    decoded_path: &str,
+) -> Result<(&'a Target, Option<&'a PathRegex>), ErrorResponse> {
+    if let Some(host) = table.www_redirect(&request.host) {
+        let port = request.authority().rfind(':').map_or("", |index| &request.authority()[index..]);
+        return Err(ErrorResponse::redirect(
+            308,
+            format!("{}://{host}{port}{}", request.scheme(), request.path_and_query()),
+        ));
     }
-    let authority = match (request.uri().authority(), header) {
-        (Some(authority), _) => authority.clone(),
-        (None, Some(header)) => {
-            Authority::try_from(header.as_bytes()).map_err(|_| bad_request("the Host header is malformed"))?
+    match table.find(&request.host, decoded_path) {
+        RouteMatch::Target(target, _) if peer.tls_namespace.as_ref().is_some_and(|own| *own != target.namespace) => {
+            Err(MISDIRECTED)
         }
-        (None, None) if request.version() == Version::HTTP_10 => {
-            return Ok(RequestHost { raw: None, host: String::new() });
+        RouteMatch::Target(target, _) if peer.connection.tls && target.settings.ssl_passthrough => Err(MISDIRECTED),
+        RouteMatch::Target(target, path_regex) => Ok((canary::select(target, &request.head.headers), path_regex)),
+        RouteMatch::NoService => {
+            Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"))
         }
-        (None, None) => return Err(bad_request("the request has no Host header")),
-    };
-    if authority.as_str().contains('@') {
-        return Err(bad_request("the Host header is malformed"));
+        RouteMatch::PathTooLong => Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long")),
+        RouteMatch::NotFound => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path")),
     }
-    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    let raw = match request.uri().authority() {
-        // An authority is a valid header value, so this cannot fail.
-        Some(_) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => header.cloned(),
-    };
-    Ok(RequestHost { raw, host })
 }
 
 fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
@@ -229,23 +264,9 @@ fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
     }
 }
 
-/// Rejects a request that must not reach its target.
-fn check_access(target: &Target, client_info: &ClientInfo) -> Result<(), ErrorResponse> {
-    // Browsers reuse a connection for all hosts that its certificate covers. After a 421 they open a new one.
-    if client_info.tls_namespace.as_ref().is_some_and(|namespace| *namespace != target.namespace) {
-        return Err(ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host"));
-    }
-    if target.settings.denies_all {
-        let text = "the Ingress has an access rule that cannot be applied; see its events";
-        return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
-    }
-    Ok(())
-}
-
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
-fn check_content_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
-    let length =
-        request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+fn check_content_length(headers: &HeaderMap, target: &Target) -> Result<(), ErrorResponse> {
+    let length = headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
     match (length, target.settings.max_body_size) {
         (Some(length), Some(limit)) if length > limit => Err(ErrorResponse::too_large()),
         _ => Ok(()),

@@ -5,12 +5,13 @@
 //! that matches no path goes to the default backend of the Ingress that defines the host's rules or, if it has none, to
 //! the cluster's default backend. At each step, a host that a namespace owns matches only that namespace's rules.
 
-use crate::backend::Backend;
+use crate::canary::CanaryTarget;
 use crate::certificate_sources::CertificateSources;
 use crate::metrics;
 use crate::path::normalize;
+use crate::target::{Sampler, Target};
 use kybern_api::ingress::{
-    Backend as ServiceRef, HostOwners, Ingress, Path, PathRegex, PathType, RegexQuota, RuleOwnership, Settings,
+    Backend as ServiceRef, HostOwners, Ingress, Path, PathRegex, PathType, ProxyPolicy, RegexQuota, RuleOwnership,
     literal_start, wildcard_for,
 };
 use kybern_client::store::NamespacedName;
@@ -22,23 +23,6 @@ use std::sync::Arc;
 /// Maximum total [cost](PathRegex::cost) of the regular expressions for one request. It allows a path of 8 KiB on a
 /// host with a hundred usual expressions.
 const MAX_REGEX_COST: usize = 20_000_000;
-
-/// The destination of a route and its settings.
-#[derive(Debug)]
-pub struct Target {
-    /// The route's metric labels.
-    pub route: metrics::RouteLabels,
-    /// The route's time series.
-    pub(crate) series: metrics::RouteSeries,
-    /// The namespace of the Ingress and the Service.
-    pub namespace: SmolStr,
-    /// The Service and port.
-    pub service: ServiceRef,
-    /// The Service's endpoints.
-    pub backend: Arc<Backend>,
-    /// The settings from the annotations on the Ingress.
-    pub settings: Arc<Settings>,
-}
 
 /// One path rule for a host.
 #[derive(Debug)]
@@ -76,6 +60,10 @@ pub enum RouteMatch<'a> {
 
 #[derive(Debug, Default)]
 struct HostRoutes {
+    /// The target for TLS connections that are not decrypted.
+    passthrough: Option<Arc<Target>>,
+    /// True if the host's counterpart with or without `www.` is redirected to it.
+    redirects_www: bool,
     routes: Vec<Route>,
     default_target: Option<Arc<Target>>,
 }
@@ -93,26 +81,29 @@ pub struct Table {
     catch_all: HostRoutes,
     default_target: Option<Arc<Target>>,
     regexes: Regexes,
+    pub(crate) policy: Arc<ProxyPolicy>,
     /// Each owned host with the Secrets that may contain its certificate, in order of preference.
     pub tls_secrets: Vec<(SmolStr, Vec<NamespacedName>)>,
 }
 
 impl Table {
     /// Builds the table from `ingresses`, which must be sorted by [`kybern_api::ingress::compare_age`]. Regular
-    /// expressions that the `previous` table has are not compiled again. `backend_for` returns the backend for a
-    /// Service port in a namespace.
+    /// expressions that the `previous` table has are not compiled again. `target_for` returns the target for a
+    /// Service port, with the settings and access rules of an Ingress.
     pub fn new(
         ingresses: &[&Ingress],
         owners: HostOwners,
         previous: &Self,
-        mut backend_for: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>,
+        mut target_for: impl FnMut(&Ingress, &ServiceRef) -> Target,
     ) -> Self {
         let mut table = Self::default();
         let (mut ownership, mut certificates) = (RuleOwnership::new(&owners), CertificateSources::default());
         let mut quota = RegexQuota::default();
-        for ingress in ingresses {
+        let (mut canaries, mut main_paths) = (Vec::new(), HashMap::new());
+        for &ingress in ingresses {
             let accepted = ownership.assign(ingress);
-            for pattern in ingress.regex_paths().filter(|pattern| quota.admit(&ingress.namespace, pattern)) {
+            let patterns = ingress.regex_paths().chain(ingress.settings.canary.header_pattern.as_deref());
+            for pattern in patterns.filter(|pattern| quota.admit(&ingress.namespace, pattern)) {
                 let compile = || {
                     previous
                         .regexes
@@ -122,22 +113,18 @@ impl Table {
                 };
                 table.regexes.entry(pattern.into()).or_insert_with(compile);
             }
+            if ingress.settings.canary.enabled {
+                canaries.push((ingress, accepted.rules));
+                continue;
+            }
             let key: Arc<str> = ingress.key().into();
             let mut target = |host: &Arc<str>, path: &str, service_ref: &ServiceRef| {
-                let service = service_ref.service.as_str().into();
-                Arc::new(Target {
-                    route: metrics::RouteLabels {
-                        ingress: key.clone(),
-                        host: host.clone(),
-                        path: path.into(),
-                        service,
-                    },
-                    series: metrics::RouteSeries::default(),
-                    namespace: ingress.namespace.clone(),
-                    service: service_ref.clone(),
-                    backend: backend_for(&ingress.namespace, service_ref),
-                    settings: ingress.settings.clone(),
-                })
+                Arc::new(labelled(
+                    target_for(ingress, service_ref),
+                    ingress,
+                    service_ref,
+                    [key.clone(), host.clone(), path.into()],
+                ))
             };
             let default_target =
                 ingress.default_backend.as_ref().map(|service_ref| target(&"".into(), "", service_ref));
@@ -145,16 +132,22 @@ impl Table {
                 let host =
                     if name.is_empty() { &mut table.catch_all } else { table.hosts.entry(name.clone()).or_default() };
                 host.default_target = host.default_target.take().or_else(|| default_target.clone());
+                host.redirects_www |= ingress.settings.redirects.from_to_www;
                 let host_label: Arc<str> = name.as_str().into();
                 for path in paths {
                     let is_admitted = ingress.is_regex(path) && quota.admit(&ingress.namespace, &path.path);
                     let regex = table.regexes.get(path.path.as_str()).filter(|_| is_admitted).cloned().flatten();
                     let Some(matcher) = PathMatcher::new(ingress, path, regex) else { continue };
+                    let target = path.backend.as_ref().map(|service_ref| target(&host_label, &path.path, service_ref));
+                    if ingress.settings.ssl_passthrough && host.passthrough.is_none() {
+                        host.passthrough.clone_from(&target);
+                    }
+                    main_paths.insert((&ingress.namespace, name, &path.path), (ingress, target.clone()));
                     host.routes.push(Route {
                         namespace: ingress.namespace.clone(),
                         matcher,
                         precedence: (Reverse(normalize(&path.path).trim_end_matches('/').len()), path.path_type),
-                        target: path.backend.as_ref().map(|service_ref| target(&host_label, &path.path, service_ref)),
+                        target,
                     });
                 }
             }
@@ -163,12 +156,57 @@ impl Table {
             }
             certificates.add(ingress, &accepted.certificates, &owners);
         }
+        for (canary, rules) in canaries {
+            for (host, path) in rules.iter().flat_map(|(host, paths)| paths.iter().map(|path| (*host, *path))) {
+                if let (Some((main, Some(target))), Some(service)) =
+                    (main_paths.get(&(&canary.namespace, host, &path.path)), &path.backend)
+                {
+                    let labels = [canary.key().into(), target.route.host.clone(), target.route.path.clone()];
+                    let mut alternative = labelled(target_for(main, service), canary, service, labels);
+                    // Canaries often repeat the annotations of their Ingress, and a request can be authenticated only once.
+                    if canary.settings.denies_all || canary.settings.access != main.settings.access {
+                        alternative.guards.extend(target_for(canary, service).guards);
+                    }
+                    table.add_canary(target, canary, alternative);
+                }
+            }
+        }
         for host in table.hosts.values_mut().chain([&mut table.catch_all]) {
             host.routes.sort_by_key(|route| route.precedence);
         }
         table.tls_secrets = certificates.by_host(&owners);
         table.owners = owners;
         table
+    }
+
+    /// Gives a target its canary, unless it has an older one.
+    fn add_canary(&self, main: &Target, canary: &Ingress, target: Target) {
+        let settings = canary.settings.clone();
+        let header_pattern = settings.canary.header_pattern.as_deref().and_then(|text| self.regexes.get(text)?.clone());
+        _ = main.canary.set(Box::new(CanaryTarget { target, settings, header_pattern, sampler: Sampler::default() }));
+    }
+
+    /// Returns the rules that name a host, or a wildcard of its owner.
+    fn routes_of(&self, host: &str) -> Option<&HostRoutes> {
+        self.hosts.get(host).or_else(|| {
+            let (wildcard, routes) = self.hosts.get_key_value(&*wildcard_for(host)?)?;
+            (self.namespace_of(wildcard) == self.namespace_of(host)).then_some(routes)
+        })
+    }
+
+    /// Returns the target of a host whose TLS connections are not decrypted.
+    pub(crate) fn passthrough(&self, host: &str) -> Option<&Arc<Target>> {
+        self.routes_of(host)?.passthrough.as_ref()
+    }
+
+    /// Returns the host with or without `www.` to which a host without rules of its own is redirected.
+    pub(crate) fn www_redirect(&self, host: &str) -> Option<String> {
+        if self.hosts.contains_key(host) {
+            return None;
+        }
+        let other = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
+        let is_allowed = || self.namespace_of(host).is_none_or(|owner| Some(owner) == self.namespace_of(&other));
+        (self.hosts.get(other.as_str())?.redirects_www && is_allowed()).then_some(other)
     }
 
     /// Returns the namespace that owns a host, which must be in lower case.
@@ -180,11 +218,7 @@ impl Table {
     pub fn find(&self, host: &str, path: &str) -> RouteMatch<'_> {
         let owner = self.namespace_of(host);
         let is_allowed = |namespace: &SmolStr| owner.is_none_or(|owner| owner == namespace);
-        let wildcard_routes = || {
-            let (wildcard, routes) = self.hosts.get_key_value(&*wildcard_for(host)?)?;
-            (self.namespace_of(wildcard) == owner).then_some(routes)
-        };
-        let host = self.hosts.get(host).or_else(wildcard_routes).unwrap_or(&self.catch_all);
+        let host = self.routes_of(host).unwrap_or(&self.catch_all);
         let mut regex_cost = 0;
         for route in host.routes.iter().filter(|route| is_allowed(&route.namespace)) {
             let regex = if let PathMatcher::Regex(regex) = &route.matcher { Some(&**regex) } else { None };
@@ -204,13 +238,20 @@ impl Table {
     pub(crate) fn route_labels(&self) -> impl Iterator<Item = &metrics::RouteLabels> {
         let hosts = self.hosts.values().chain([&self.catch_all]);
         let targets = hosts.flat_map(|h| h.routes.iter().filter_map(|r| r.target.as_ref()).chain(&h.default_target));
-        targets.chain(&self.default_target).map(|t| &t.route)
+        targets
+            .chain(&self.default_target)
+            .flat_map(|t| t.canary.get().map(|c| &c.target.route).into_iter().chain([&t.route]))
     }
 
     /// Returns true if there are no routes.
     pub fn is_empty(&self) -> bool {
         self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default_target.is_none()
     }
+}
+
+fn labelled(target: Target, owner: &Ingress, service: &ServiceRef, [ingress, host, path]: [Arc<str>; 3]) -> Target {
+    let route = metrics::RouteLabels { ingress, host, path, service: service.service.as_str().into() };
+    Target { route, namespace: owner.namespace.clone(), service: Some(service.clone()), ..target }
 }
 
 impl PathMatcher {
@@ -220,8 +261,8 @@ impl PathMatcher {
         if let Some(regex) = regex {
             return Some(Self::Regex(regex));
         }
-        // The path may be meant as a regular expression. Its requests must be denied, not passed to a shorter path.
-        if let Some(start) = literal_start(&path.path).filter(|_| ingress.settings.denies_all) {
+        // The path may be meant as a regular expression. Its requests must be checked, not passed to a shorter path.
+        if let Some(start) = literal_start(&path.path).filter(|_| ingress.settings.has_access_rules()) {
             return Some(Self::Start(normalize(start).into_owned()));
         }
         match path.path_type {

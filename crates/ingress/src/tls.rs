@@ -5,12 +5,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kybern_api::ingress::wildcard_for;
 use kybern_api::object::Object;
-use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
 use serde::Deserialize;
 use smol_str::SmolStr;
 use std::collections::HashMap;
@@ -69,6 +69,19 @@ pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<C
         .transpose()
         .map_err(|e| Error::Pem(PRIVATE_KEY_ENTRY, e))?;
     CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
+}
+
+/// Returns the entry `ca.crt` of a Secret, or nothing.
+pub(crate) fn ca_bundle(secret: &Object) -> Vec<u8> {
+    let entry = secret.deserialize::<Secret>().ok().and_then(|mut secret| secret.data.remove("ca.crt"));
+    STANDARD.decode(entry.unwrap_or_default()).unwrap_or_default()
+}
+
+/// Returns the valid certificates in a PEM bundle as trust anchors.
+pub(crate) fn parse_roots(pem: &[u8]) -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).map_while(Result::ok));
+    roots
 }
 
 /// The certificates by host. A wildcard (`*.`) matches exactly one DNS label. A host whose entry is None has no

@@ -81,6 +81,7 @@ impl IngressRunner {
             },
             provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()),
             metrics: self.metrics.clone(),
+            endpoint_filter: kybern_api::endpoints::is_valid_endpoint_ip,
         };
         let renewal = async { cancel.run_until_cancelled(self.renew_token(&proxy_api, token)).await };
         let (result, _, ()) = tokio::join!(ingress.run(cancel.clone()), renewal, proxy_api.run(cancel.clone()));

@@ -31,10 +31,14 @@ struct ConfigMapView {
     data: Option<BTreeMap<SmolStr, String>>,
 }
 
+pub(super) fn config_map_data(config_map: &Object) -> BTreeMap<SmolStr, String> {
+    config_map.deserialize::<ConfigMapView>().unwrap_or_default().data.unwrap_or_default()
+}
+
 impl HostRecord {
     /// Reads the record from its ConfigMap.
     pub fn from_object(config_map: &Object) -> Self {
-        let data = config_map.deserialize::<ConfigMapView>().unwrap_or_default().data.unwrap_or_default();
+        let data = config_map_data(config_map);
         let parse = |hosts: String| hosts.split_whitespace().map(SmolStr::new).collect();
         Self(data.into_iter().map(|(namespace, hosts)| (namespace, parse(hosts))).collect())
     }
@@ -46,6 +50,19 @@ impl HostRecord {
     /// Returns the hosts that this record gives to a namespace and `other` does not.
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a SmolStr> {
         self.0.iter().flat_map(move |(namespace, hosts)| hosts.iter().filter(move |host| !other.lists(namespace, host)))
+    }
+    /// Returns the entries as claims of Gateway routes. They must follow the claims of the Ingresses, so that an
+    /// Ingress keeps a host that a route in its namespace names too.
+    pub fn gateway_claims(&self) -> impl Iterator<Item = HostClaim<'_>> {
+        static NO_NAME: SmolStr = SmolStr::new_static("");
+        self.0.iter().flat_map(|(namespace, hosts)| {
+            hosts.iter().map(move |host| HostClaim {
+                host,
+                namespace,
+                name: &NO_NAME,
+                is_exclusive_wildcard: host.starts_with('*'),
+            })
+        })
     }
     fn lists(&self, namespace: &str, host: &str) -> bool {
         self.0.get(namespace).is_some_and(|hosts| hosts.contains(host))
@@ -75,9 +92,19 @@ pub struct HostOwner {
     is_recorded: bool,
 }
 
+impl HostOwner {
+    /// Returns true for an Ingress, and false for a route of a Gateway.
+    pub fn is_ingress(&self) -> bool {
+        !self.name.is_empty()
+    }
+}
+
 impl fmt::Display for HostOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Ingress {}/{}", self.namespace, self.name)
+        match self.is_ingress() {
+            true => write!(f, "Ingress {}/{}", self.namespace, self.name),
+            false => write!(f, "a Gateway route in namespace {}", self.namespace),
+        }
     }
 }
 
@@ -163,8 +190,12 @@ impl HostOwners {
 
     /// Returns the namespace that owns a requested host, by its name or through a wildcard.
     pub fn namespace_of(&self, host: &str) -> Option<&SmolStr> {
-        let owner = self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str()));
-        owner.map(|owner| &owner.namespace)
+        self.owner_of(host).map(|owner| &owner.namespace)
+    }
+
+    /// Returns the owner of a requested host, by its name or through a wildcard.
+    pub fn owner_of(&self, host: &str) -> Option<&HostOwner> {
+        self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str()))
     }
 
     /// Returns all hosts and wildcards with their owners.

@@ -1,17 +1,28 @@
 //! The rules by which Kybern's built-in proxy interprets Ingress objects: which classes it serves, on which nodes, and
 //! which Ingress owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
 
+mod access;
+pub mod gateway;
 mod hosts;
 mod ownership;
+mod passwords;
 mod path_regex;
+mod policy;
 mod restrictions;
 mod settings;
+mod traffic;
+mod values;
 mod view;
 
+pub use access::{AccessRules, AuthUrl, ranges_contain};
 pub use hosts::{HOSTS_CONFIG_MAP, HostClaim, HostOwner, HostOwners, HostRecord, wildcard_for};
 pub use ownership::{AcceptedRules, RuleOwnership, compare_age};
+pub use passwords::{HashScheme, PasswordFile};
 pub use path_regex::{MAX_REGEXES_PER_NAMESPACE, PathRegex, RegexQuota, literal_start};
+pub use policy::{POLICY_CONFIG_MAP, ProxyPolicy};
 pub use settings::{AnnotationProblem, NGINX_PREFIX, ProblemKind, Protocol, Settings};
+pub use traffic::{Canary, Cors, ProxyTls, Redirects, SessionCookie};
+pub use values::Template;
 pub use view::{Backend, Ingress, Path, PathType, Port, Rule, Tls};
 
 use crate::meta::selector::Selector;

@@ -61,11 +61,14 @@ impl<'a> RuleOwnership<'a> {
                     "host {other:?} belongs to {owner}, so other namespaces can also claim hosts that {host:?} matches"
                 ));
             }
-            let paths = rule.paths.iter().filter(|path| self.claim_path(host, path, ingress, conflicts)).collect();
+            // A canary shares the paths of another Ingress.
+            let is_canary = ingress.settings.canary.enabled;
+            let paths =
+                rule.paths.iter().filter(|path| is_canary || self.claim_path(host, path, ingress, conflicts)).collect();
             accepted.rules.push((host, paths));
         }
         self.assign_certificates(ingress, &mut accepted);
-        if ingress.default_backend.is_some() && ingress.rules.is_empty() {
+        if ingress.default_backend.is_some() && ingress.rules.is_empty() && !ingress.settings.canary.enabled {
             match self.default_backend {
                 Some(owner) => {
                     accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key()))

@@ -24,6 +24,8 @@ pub(super) fn restricts_access(name: &str, value: &str) -> bool {
     let value = value.trim();
     match name {
         _ if value.is_empty() => false,
+        "proxy-ssl-secret" | "proxy-ssl-verify" => true,
+        _ if name.starts_with("auth-cache-") || name.starts_with("auth-keepalive") => false,
         "auth-tls-verify-client" => value != "off",
         "enable-modsecurity" | "enable-owasp-core-rules" => value != "false",
         // Traefik's middlewares and TLS options are separate objects, which may require a login or a certificate.

@@ -2,6 +2,8 @@
 //! configuration.
 
 use super::restrictions::restricts_access;
+use super::values::{self, SetResult};
+use super::{AccessRules, Canary, Cors, ProxyTls, Redirects, SessionCookie};
 use crate::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +17,10 @@ const PREFIXES: [&str; 4] = [PREFIX, NGINX_PREFIX, "traefik.ingress.kubernetes.i
 /// An annotation that any object from the manifests directory has. It is not a setting.
 const MANIFEST_ANNOTATION: &str = "kybern.io/manifest";
 const REWRITE_TARGET: &str = "rewrite-target";
-/// Annotations that are also accepted with the ingress-nginx prefix.
-const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE_TARGET];
+/// Annotations that ingress-nginx does not have. All others are also accepted with its prefix.
+const NOT_IN_NGINX: [&str; 3] = ["sticky-sessions", "share-wildcards", "proxy-timeout"];
+/// Default timeout for connecting to an endpoint. It is short because pods are on the cluster network.
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time within which a backend must start its response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of characters of an invalid value that a message shows.
@@ -45,6 +49,30 @@ pub struct Settings {
     pub shares_wildcards: bool,
     /// True if all requests are denied, because an annotation restricts access and cannot be applied.
     pub denies_all: bool,
+    /// Time within which a connection to an endpoint must be established.
+    pub connect_timeout: Duration,
+    /// Time for which sending a request's body may stall. If None, `timeout` applies.
+    pub send_timeout: Option<Duration>,
+    /// True if paths may be regular expressions.
+    pub use_regex: bool,
+    /// True if TLS connections go to the backend without being decrypted.
+    pub ssl_passthrough: bool,
+    /// The `Host` header for the backend.
+    pub upstream_host: Option<String>,
+    /// The `X-Forwarded-Prefix` header for the backend.
+    pub forwarded_prefix: Option<String>,
+    /// Source ranges, rate limits and authentication.
+    pub access: AccessRules,
+    /// Redirects.
+    pub redirects: Redirects,
+    /// The rules for cross-origin requests, if the proxy handles them.
+    pub cors: Option<Box<Cors>>,
+    /// The cookie for sticky sessions.
+    pub session_cookie: SessionCookie,
+    /// The requests that the Ingress takes as a canary.
+    pub canary: Canary,
+    /// TLS to the backends.
+    pub proxy_tls: ProxyTls,
 }
 
 /// An annotation that is not applied.
@@ -116,6 +144,18 @@ impl Default for Settings {
             protocol: None,
             shares_wildcards: false,
             denies_all: false,
+            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
+            send_timeout: None,
+            use_regex: false,
+            ssl_passthrough: false,
+            upstream_host: None,
+            forwarded_prefix: None,
+            access: AccessRules::default(),
+            redirects: Redirects::default(),
+            cors: None,
+            session_cookie: SessionCookie::default(),
+            canary: Canary::default(),
+            proxy_tls: ProxyTls::default(),
         }
     }
 }
@@ -123,33 +163,94 @@ impl Default for Settings {
 impl Settings {
     /// Parses the settings from annotations. The second return value lists the annotations that are not applied, the
     /// most serious ones first.
-    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Self, Vec<AnnotationProblem>) {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>, namespace: &str) -> (Self, Vec<AnnotationProblem>) {
+        let (mut cors, mut has_cors) = (Cors::nginx_defaults(), false);
+        let (mut settings, problems) = Self::parse(annotations, "Ingress", &mut |settings, name, value| {
+            if name == "enable-cors" {
+                has_cors = values::boolean(value)?;
+                return Ok(true);
+            }
+            Ok(settings.set(name, value)?
+                || settings.access.set(name, value, namespace)?
+                || settings.redirects.set(name, value)?
+                || settings.session_cookie.set(name, value)?
+                || settings.canary.set(name, value)?
+                || settings.proxy_tls.set(name, value, namespace)?
+                || cors.set(name, value)?)
+        });
+        settings.cors = has_cors.then(|| Box::new(cors));
+        (settings, problems)
+    }
+
+    /// Like [`Self::from_annotations`] for a kind of Gateway API, whose only annotations are the access rules.
+    pub fn from_access_annotations(
+        annotations: &BTreeMap<String, String>,
+        kind: &str,
+        namespace: &str,
+    ) -> (Self, Vec<AnnotationProblem>) {
+        Self::parse(annotations, kind, &mut |settings, name, value| settings.access.set(name, value, namespace))
+    }
+
+    /// Returns true if some requests may be denied.
+    pub fn has_access_rules(&self) -> bool {
+        self.denies_all || self.access != AccessRules::default()
+    }
+
+    fn parse(
+        annotations: &BTreeMap<String, String>,
+        kind: &str,
+        set: &mut dyn FnMut(&mut Self, &str, &str) -> SetResult,
+    ) -> (Self, Vec<AnnotationProblem>) {
+        let denial = format!("so Kybern denies all requests to this {kind}");
         let (mut settings, mut problems) = (Self::default(), Vec::new());
         for (key, value) in annotations.iter().filter(|(key, _)| *key != MANIFEST_ANNOTATION) {
             let Some((prefix, name)) = PREFIXES.iter().find_map(|p| Some((*p, key.strip_prefix(p)?))) else { continue };
             let has_own_prefix = prefix == PREFIX;
-            let is_supported = has_own_prefix || (prefix == NGINX_PREFIX && NGINX_COMPATIBLE.contains(&name));
+            let is_supported = has_own_prefix || (prefix == NGINX_PREFIX && !NOT_IN_NGINX.contains(&name));
             // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
-            if is_supported && !has_own_prefix && annotations.contains_key(&format!("{PREFIX}{name}")) {
+            let own_name = match name {
+                "proxy-read-timeout" => "proxy-timeout",
+                "affinity" => "sticky-sessions",
+                _ => name,
+            };
+            let is_overridden =
+                [name, own_name].iter().any(|name| annotations.contains_key(&format!("{PREFIX}{name}")));
+            if is_supported && !has_own_prefix && is_overridden {
                 continue;
             }
-            // Only invalid values are shown, because the others may contain credentials.
-            let (kind, message) = match is_supported.then(|| settings.set(name, value)) {
-                Some(Ok(())) => continue,
-                _ if restricts_access(name, value) => {
-                    settings.denies_all = true;
-                    let message = format!(
-                        "annotation {key} may restrict access and cannot be applied, so Kybern denies all requests to this Ingress; remove it, or use another Ingress controller"
-                    );
-                    (ProblemKind::Restriction, message)
-                }
-                Some(Err(reason)) => {
-                    let value: String = value.chars().take(MAX_SHOWN_CHARS).collect();
-                    (ProblemKind::Invalid, format!("annotation {key}={value:?}: {reason}"))
-                }
-                None => (ProblemKind::Unsupported, format!("annotation {key} is not supported and has no effect")),
+            // Only invalid values that do not restrict access are shown, because the others may contain credentials.
+            let invalid = |reason: &str| {
+                let value: String = value.chars().take(MAX_SHOWN_CHARS).collect();
+                (ProblemKind::Invalid, format!("annotation {key}={value:?}: {reason}"))
             };
+            let result = if is_supported { set(&mut settings, name, value) } else { Ok(false) };
+            let (kind, message) = match (result, restricts_access(name, value)) {
+                (Ok(true), _) => continue,
+                (Err(reason), true) => {
+                    (ProblemKind::Restriction, format!("annotation {key} is invalid, {denial}: it {reason}"))
+                }
+                (Ok(false), true) => (
+                    ProblemKind::Restriction,
+                    format!(
+                        "annotation {key} may restrict access and cannot be applied, {denial}; remove it, or use another Ingress controller"
+                    ),
+                ),
+                (Err(reason), false) => invalid(&reason),
+                (Ok(false), false) if has_own_prefix => invalid(&format!("there is no such {kind} annotation")),
+                (Ok(false), false) => {
+                    (ProblemKind::Unsupported, format!("annotation {key} is not supported and has no effect"))
+                }
+            };
+            settings.denies_all |= kind == ProblemKind::Restriction;
             problems.push(AnnotationProblem { kind, has_own_prefix, message });
+        }
+        let is_opaque = settings.ssl_passthrough || matches!(kind, "TLSRoute" | "TCPRoute" | "UDPRoute");
+        let cannot_authenticate = (is_opaque && settings.access.authenticates())
+            .then_some("authentication needs HTTP that the proxy can read");
+        if let Some(reason) = settings.access.inconsistency().or(cannot_authenticate).filter(|_| !settings.denies_all) {
+            settings.denies_all = true;
+            let message = format!("{reason}, {denial}");
+            problems.push(AnnotationProblem { kind: ProblemKind::Restriction, has_own_prefix: false, message });
         }
         problems.sort_by_key(|problem| problem.kind);
         (settings, problems)
@@ -160,26 +261,35 @@ impl Settings {
         key.starts_with(PREFIX) && key != MANIFEST_ANNOTATION
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn set(&mut self, name: &str, value: &str) -> SetResult {
         match name {
             "proxy-body-size" => self.max_body_size = parse_size(value)?,
-            "ssl-redirect" => self.ssl_redirect = parse_bool(value)?,
+            "ssl-redirect" => self.ssl_redirect = values::boolean(value)?,
             REWRITE_TARGET if value.starts_with('/') || value.starts_with('$') => {
                 self.rewrite_target = Some(value.to_owned())
             }
             REWRITE_TARGET => return Err("must begin with / or a capture group reference such as $1".to_owned()),
-            "sticky-sessions" => self.sticky_sessions = parse_bool(value)?,
-            "share-wildcards" => self.shares_wildcards = parse_bool(value)?,
-            "proxy-timeout" => self.timeout = parse_timeout(value)?,
+            "sticky-sessions" => self.sticky_sessions = values::boolean(value)?,
+            "share-wildcards" => self.shares_wildcards = values::boolean(value)?,
+            "affinity" => self.sticky_sessions = values::one_of(value, &["cookie"]).map(|_| true)?,
+            "use-regex" => self.use_regex = values::boolean(value)?,
+            "ssl-passthrough" => self.ssl_passthrough = values::boolean(value)?,
+            "upstream-vhost" if value.contains(['$', '/', ' ']) => {
+                return Err("must be a host without variables".into());
+            }
+            "upstream-vhost" => self.upstream_host = Some(values::text(value)?),
+            "x-forwarded-prefix" => self.forwarded_prefix = Some(values::path(value)?),
+            "proxy-connect-timeout" => self.connect_timeout = parse_timeout(value)?,
+            "proxy-send-timeout" => self.send_timeout = Some(parse_timeout(value)?),
+            // The proxy always streams bodies, and speaks HTTP/1.1.
+            "proxy-buffering" | "proxy-request-buffering" if value == "off" => {}
+            "proxy-http-version" if value == "1.1" => {}
+            "proxy-timeout" | "proxy-read-timeout" => self.timeout = parse_timeout(value)?,
             "backend-protocol" => self.protocol = Some(parse_protocol(value)?),
-            _ => return Err("there is no such Ingress annotation".to_owned()),
+            _ => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
-}
-
-fn parse_bool(text: &str) -> Result<bool, String> {
-    text.parse().map_err(|_| "must be true or false".to_owned())
 }
 
 /// Parses a protocol in the notation of ingress-nginx.
@@ -226,7 +336,7 @@ mod tests {
 
     fn read(annotations: &[(&str, &str)]) -> (Settings, Vec<String>) {
         let annotations = annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let (settings, problems) = Settings::from_annotations(&annotations);
+        let (settings, problems) = Settings::from_annotations(&annotations, "n");
         (settings, problems.into_iter().map(|problem| problem.message).collect())
     }
 
@@ -276,8 +386,8 @@ mod tests {
             ("kybern.io/auth-type", true),
             ("ingress.kubernetes.io/auth-type", true),
             ("traefik.ingress.kubernetes.io/router.middlewares", true),
-            ("nginx.ingress.kubernetes.io/permanent-redirect", false),
-            ("nginx.ingress.kubernetes.io/use-regex", false),
+            ("nginx.ingress.kubernetes.io/mirror-target", false),
+            ("nginx.ingress.kubernetes.io/load-balance", false),
             ("nginx.ingress.kubernetes.io/sticky-sessions", false),
         ] {
             let (settings, problems) = read(&[(key, "password")]);

@@ -106,7 +106,7 @@ impl Ingress {
         let annotations = view.metadata.annotations.unwrap_or_default();
         let spec = view.spec;
         let legacy_class = || annotations.get(LEGACY_CLASS_ANNOTATION).map(SmolStr::new).unwrap_or_default();
-        let (settings, annotation_problems) = Settings::from_annotations(&annotations);
+        let (settings, annotation_problems) = Settings::from_annotations(&annotations, &object.metadata.namespace);
         Ok(Self {
             namespace: object.metadata.namespace.clone(),
             name: object.metadata.name.clone(),
@@ -132,6 +132,10 @@ impl Ingress {
     /// Returns the names of the Secrets that hold the certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &SmolStr> {
         self.tls.iter().map(|t| &t.secret).filter(|s| !s.is_empty())
+    }
+    /// Returns the names of all Secrets that the proxy reads: certificates, password hashes and CAs.
+    pub fn all_secrets(&self) -> impl Iterator<Item = &SmolStr> {
+        self.secrets().chain(&self.settings.access.auth_secret).chain(&self.settings.proxy_tls.secret)
     }
     /// Returns all backends.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
@@ -159,12 +163,14 @@ impl Ingress {
             is_exclusive_wildcard,
         })
     }
-    /// Returns true if a path is a regular expression: the Ingress has a rewrite target, and the path has the type
-    /// ImplementationSpecific and contains regular expression syntax.
+    /// Returns true if a path is a regular expression: it has such syntax, and the annotations ask for it.
     pub fn is_regex(&self, path: &Path) -> bool {
-        self.settings.rewrite_target.is_some()
-            && path.path_type == PathType::ImplementationSpecific
-            && path.path.contains(REGEX_CHARACTERS)
+        let is_enabled = match path.path_type {
+            PathType::Exact => false,
+            PathType::Prefix => self.settings.use_regex,
+            PathType::ImplementationSpecific => self.settings.use_regex || self.settings.rewrite_target.is_some(),
+        };
+        is_enabled && path.path.contains(REGEX_CHARACTERS)
     }
     /// Returns the paths that are regular expressions.
     pub fn regex_paths(&self) -> impl Iterator<Item = &str> {

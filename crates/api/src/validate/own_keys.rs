@@ -9,6 +9,7 @@ use crate::load_balancer::{NODE_CLASS, POOL_CLASS};
 use crate::meta::selector::Selector;
 use crate::tree;
 use kybern_json::Value;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 const PREFIX: &str = "kybern.io/";
@@ -60,6 +61,11 @@ pub(super) fn warnings(def: &KindDef, obj: &Value) -> Vec<String> {
 fn key_warnings(kind: GroupKind<'_>, obj: &Value) -> Vec<String> {
     let (mut messages, maps) = match kind {
         INGRESS => (ingress_warnings(obj), &[LABELS][..]),
+        (ingress::gateway::GROUP, name) if matches!(name, "Gateway" | "ListenerSet") || name.ends_with("Route") => {
+            let (_, problems) =
+                Settings::from_access_annotations(&annotations(obj), name, tree::text(obj, "metadata.namespace"));
+            (problems.into_iter().filter(|p| p.has_own_prefix).map(|p| p.message).collect(), &[LABELS][..])
+        }
         _ => (Vec::new(), &[LABELS, ANNOTATIONS][..]),
     };
     for map in maps {
@@ -92,13 +98,18 @@ fn check_key(name: &str, map: &str, kind: GroupKind<'_>, value: &str, obj: &Valu
 /// those only the Ingress controller's events report annotations without Kybern's prefix.
 fn ingress_warnings(obj: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let annotations = tree::entries(obj, ANNOTATIONS).map(|(key, value)| (key.clone(), text(value))).collect();
     let class = match tree::text(obj, "spec.ingressClassName") {
         "" => text(&obj["metadata"]["annotations"]["kubernetes.io/ingress.class"]),
         class => class.to_owned(),
     };
-    let problems = Settings::from_annotations(&annotations).1.into_iter();
+    let problems = Settings::from_annotations(&annotations(obj), tree::text(obj, "metadata.namespace")).1.into_iter();
     problems.filter(|p| p.has_own_prefix || class == ingress::DEFAULT_CLASS).map(|problem| problem.message).collect()
+}
+
+fn annotations(obj: &Value) -> BTreeMap<String, String> {
+    tree::entries(obj, ANNOTATIONS)
+        .map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned()))
+        .collect()
 }
 
 fn check_ingress_label(value: &str, _: &Value) -> Result<(), String> {

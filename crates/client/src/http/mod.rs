@@ -24,7 +24,7 @@ pub use external::{ExternalClient, connect_external};
 pub use fetch::Fetcher;
 pub(crate) use tls::with_identity;
 pub use tls::{Connector, Stream, insecure_tls_config, tls_config};
-pub use trust::{TrustSource, tls_config_with_trust};
+pub use trust::{TrustSource, system_ca_bundle, tls_config_with_trust};
 
 /// The number of objects per page of a list. It bounds the size of a response.
 const PAGE_SIZE: &str = "500";

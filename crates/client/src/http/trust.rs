@@ -23,6 +23,11 @@ pub enum TrustSource<'a> {
     Pem(&'a [u8]),
 }
 
+/// Returns the system's CA bundle in PEM. It is empty if there is none.
+pub fn system_ca_bundle() -> Vec<u8> {
+    SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok()).unwrap_or_default()
+}
+
 /// Creates a TLS client configuration without a client certificate. `protocols` are the ALPN protocols to offer.
 ///
 /// # Errors
@@ -30,10 +35,7 @@ pub enum TrustSource<'a> {
 pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
     let trusted_certificates = match trust {
         TrustSource::Pem(pem) => certificates(pem)?,
-        TrustSource::System => {
-            let bundle = SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok());
-            certificates(&bundle.unwrap_or_default())?
-        }
+        TrustSource::System => certificates(&system_ca_bundle())?,
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted_certificates.iter().cloned());

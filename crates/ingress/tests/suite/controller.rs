@@ -1,10 +1,12 @@
 //! Tests that the proxy reacts to changes in the cluster, and that it listens only while there is an Ingress to serve.
 
 use crate::support::{certificate, connect_tls, get, ingress, provider, send, unused_address};
+use kybern_api::endpoints::is_valid_endpoint_ip;
 use kybern_client::informer::Informer;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_ingress::backend::EndpointFilter;
 use kybern_ingress::{Config, Ingress, Sources};
 use kybern_json::{Value, json};
 use std::net::SocketAddr;
@@ -20,7 +22,7 @@ struct Cluster {
     _guard: DropGuard,
 }
 
-fn resource(plural: &str) -> Resource {
+pub fn resource(plural: &str) -> Resource {
     match plural {
         "ingresses" | "ingressclasses" => Resource::new("networking.k8s.io", "v1", plural),
         "endpointslices" => Resource::new("discovery.k8s.io", "v1", plural),
@@ -28,30 +30,40 @@ fn resource(plural: &str) -> Resource {
     }
 }
 
+/// Runs the proxy of the node `n1` until the guard is dropped.
+pub fn start_proxy(
+    transport: Arc<dyn Transport>,
+    config: Config,
+    endpoint_filter: EndpointFilter,
+) -> (Writer, DropGuard) {
+    let cancel = CancellationToken::new();
+    let watch_all =
+        |plural| Informer::start(transport.clone(), resource(plural), Selection::default(), None, cancel.child_token());
+    let ingress = Ingress {
+        node: "n1".into(),
+        config,
+        sources: Sources {
+            proxy_client: transport.clone(),
+            node_client: transport.clone(),
+            nodes: watch_all("nodes"),
+            services: watch_all("services"),
+            slices: watch_all("endpointslices"),
+        },
+        provider: provider(),
+        metrics: Arc::default(),
+        endpoint_filter,
+    };
+    tokio::spawn(ingress.run(cancel.clone()));
+    (Writer::new(transport, "test", 0), cancel.drop_guard())
+}
+
 impl Cluster {
     /// Starts a node with a proxy and one IngressClass.
     async fn start() -> Self {
-        let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
-        let cancel = CancellationToken::new();
-        let watch_all = |plural| {
-            Informer::start(transport.clone(), resource(plural), Selection::default(), None, cancel.child_token())
-        };
         let (http, https) = (unused_address().await, unused_address().await);
-        let ingress = Ingress {
-            node: "n1".into(),
-            config: Config { http, https },
-            sources: Sources {
-                proxy_client: transport.clone(),
-                node_client: transport.clone(),
-                nodes: watch_all("nodes"),
-                services: watch_all("services"),
-                slices: watch_all("endpointslices"),
-            },
-            provider: provider(),
-            metrics: Arc::default(),
-        };
-        tokio::spawn(ingress.run(cancel.clone()));
-        let cluster = Self { writer: Writer::new(transport, "test", 0), http, https, _guard: cancel.drop_guard() };
+        let (writer, _guard) =
+            start_proxy(Arc::new(MemoryApi::default()), Config { http, https }, is_valid_endpoint_ip);
+        let cluster = Self { writer, http, https, _guard };
         cluster.create("nodes", json!({ "metadata": { "name": "n1" } })).await;
         let class = json!({ "metadata": { "name": "kybern" }, "spec": { "controller": "kybern.io/ingress" } });
         cluster.create("ingressclasses", class).await;

@@ -4,4 +4,5 @@ mod connections;
 mod controller;
 mod proxy;
 mod routes;
+mod scenario;
 mod support;

@@ -396,14 +396,6 @@ async fn a_connection_serves_only_the_namespace_of_its_certificate() {
 }
 
 #[tokio::test]
-async fn an_access_rule_that_cannot_be_applied_denies_all_requests() {
-    let echo = Echo::start("web").await;
-    let annotations = json!({ "nginx.ingress.kubernetes.io/whitelist-source-range": "192.0.2.0/24" });
-    let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
-    assert_eq!((send(proxy.http, get("/")).await.status, echo.count()), (StatusCode::FORBIDDEN, 0));
-}
-
-#[tokio::test]
 async fn a_rewrite_cannot_create_a_dot_segment() {
     let echo = Echo::start("web").await;
     let rewriting = ingress(json!({ "kybern.io/rewrite-target": "/public/$1" }), &[("/static(.*)", "web")]);

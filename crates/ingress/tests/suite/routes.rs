@@ -9,6 +9,7 @@ use crate::support;
 use kybern_api::ingress::{
     HostOwners, HostRecord, Ingress, MAX_REGEXES_PER_NAMESPACE, Port, RuleOwnership, compare_age,
 };
+use kybern_ingress::Target;
 use kybern_ingress::backend::Backend;
 use kybern_ingress::routes::{RouteMatch, Table};
 use kybern_json::{Value, json};
@@ -61,15 +62,15 @@ fn check(case: &Case) {
         HostRecord::from_object(&kybern_client::codec::parse_object(config_map.as_bytes()).expect("an object"))
     });
     let owners = || HostOwners::new(record.as_ref(), ingresses.iter().flat_map(Ingress::host_claims));
-    let table = Table::new(&Vec::from_iter(&ingresses), owners(), &Table::default(), |namespace, service_ref| {
+    let table = Table::new(&Vec::from_iter(&ingresses), owners(), &Table::default(), |ingress, service_ref| {
         let port = match &service_ref.port {
             Port::Name(name) => name.to_string(),
             Port::Number(number) => number.to_string(),
         };
-        let key = format!("{namespace}/{}:{port}", service_ref.service);
+        let key = format!("{}/{}:{port}", ingress.namespace, service_ref.service);
         let backend: &Arc<Backend> = backends.entry(key.clone()).or_default();
         backend_names.insert(Arc::as_ptr(backend), key);
-        backend.clone()
+        Target::new(backend.clone(), ingress.settings.clone())
     });
     for (request, expected) in &case.requests {
         let (host, path) = request.split_at(request.find('/').expect("a path"));
@@ -122,7 +123,7 @@ fn regex_table(namespaces: &[&str], patterns: &[String], previous: &Table) -> Ta
     };
     let ingresses: Vec<Ingress> = namespaces.iter().map(in_namespace).collect();
     let owners = HostOwners::new(None, ingresses.iter().flat_map(Ingress::host_claims));
-    Table::new(&Vec::from_iter(&ingresses), owners, previous, |_, _| Arc::default())
+    Table::new(&Vec::from_iter(&ingresses), owners, previous, |_, _| Target::default())
 }
 
 #[test]

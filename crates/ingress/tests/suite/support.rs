@@ -12,7 +12,7 @@ use kybern_ingress::backend::{Backend, Endpoints, Protocol};
 use kybern_ingress::proxy::Proxy;
 use kybern_ingress::routes::Table;
 use kybern_ingress::tls::{self, Certificates};
-use kybern_ingress::{Config, Listeners, Metrics};
+use kybern_ingress::{Listener, Metrics, PortRole, Target};
 use kybern_json::{Value, json};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -67,24 +67,29 @@ impl TestProxy {
         let backends: HashMap<&str, Arc<Backend>> = services
             .iter()
             .map(|(name, addresses, protocol)| {
-                let endpoints = Endpoints { addresses: addresses.to_vec(), protocol: *protocol };
+                let endpoints = Endpoints { addresses: addresses.to_vec(), protocol: *protocol, external_name: None };
                 (*name, Arc::new(Backend::new(endpoints)))
             })
             .collect();
         let ingresses: Vec<Ingress> = ingresses.iter().map(decode_ingress).collect();
         let owners = HostOwners::new(None, ingresses.iter().flat_map(Ingress::host_claims));
-        let table = Table::new(&Vec::from_iter(&ingresses), owners, &Table::default(), |_, service_ref| {
-            backends.get(service_ref.service.as_str()).cloned().unwrap_or_default()
+        let table = Table::new(&Vec::from_iter(&ingresses), owners, &Table::default(), |ingress, service_ref| {
+            Target::new(
+                backends.get(service_ref.service.as_str()).cloned().unwrap_or_default(),
+                ingress.settings.clone(),
+            )
         });
         let listen_address = LOOPBACK.parse().expect("address");
-        let listeners = Listeners::bind(&Config { http: listen_address, https: listen_address }).await.expect("bind");
-        let (http, https) = listeners.addresses().expect("addresses");
+        let listeners =
+            [PortRole::Http, PortRole::Https].map(|role| Listener::bind(listen_address, role).expect("bind"));
+        let [http, https] = listeners.each_ref().map(|listener| listener.address().expect("address"));
         let (certificates, cancel) = (Arc::new(Certificates::default()), CancellationToken::new());
         let metrics = Arc::new(Metrics::default());
         let proxy = Arc::new(Proxy::new(certificates.clone(), https.port(), metrics.clone(), cancel.child_token()));
         proxy.set_routes(table);
         let config = tls::server_config(certificates.clone(), provider()).expect("TLS");
-        let serving = tokio::spawn(listeners.serve(proxy, config, cancel.clone()));
+        let tasks = listeners.map(|listener| listener.serve(proxy.clone(), config.clone(), cancel.clone()));
+        let serving = tokio::spawn(async { _ = futures::future::join_all(tasks).await });
         Self { http, https, certificates, metrics, serving, _guard: cancel.clone().drop_guard(), cancel }
     }
 }

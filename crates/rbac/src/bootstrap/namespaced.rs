@@ -10,7 +10,14 @@ const ROLES: &[(&str, &str, &[CompactRule])] = &[
         "extension-apiserver-authentication-reader",
         &[("core", "configmaps=extension-apiserver-authentication", "get list watch")],
     ),
-    ("kube-system", "kybern:ingress", &[("core", "configmaps=kybern-ingress-hosts", "get list watch")]),
+    (
+        "kube-system",
+        "kybern:ingress",
+        &[
+            ("core", "configmaps=kybern-ingress-hosts", "get list watch"),
+            ("core", "configmaps=kybern-ingress", "get list watch"),
+        ],
+    ),
     ("kube-system", "system:controller:bootstrap-signer", &[("core", "secrets", "get list watch")]),
     (
         "kube-system",

@@ -21,19 +21,19 @@ fn serves_ingresses(node: &ObjectMeta) -> bool {
     node.label(ingress::NODE_LABEL) != Some("false")
 }
 
-/// Returns true if an Ingress that the node serves refers to the TLS Secret `namespace/name`.
-pub(super) fn references_tls_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+/// Returns true if an Ingress that the node serves refers to the Secret `namespace/name`.
+pub(super) fn references_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     if namespace.is_empty() || name.is_empty() {
         return false;
     }
     // Stored objects are compact JSON, so the encoded form of every matching Ingress contains this text.
-    let needle = format!("\"secretName\":\"{name}\"");
+    let needle = format!("{name}\"");
     let mut referencing_ingresses = objects
         .list(GROUP, "ingresses", Some(namespace))
         .into_iter()
         .filter(|object| memmem::find(&object.bytes, needle.as_bytes()).is_some())
         .filter_map(|object| decode(&object))
-        .filter(|ingress| ingress.secrets().any(|secret| secret == name))
+        .filter(|ingress| ingress.all_secrets().any(|secret| secret == name))
         .peekable();
     let Some(node) = referencing_ingresses.peek().and_then(|_| stored_node(node, objects)) else { return false };
     let classes = objects.list(GROUP, "ingressclasses", None);

@@ -171,7 +171,7 @@ impl NodeAuthorizer {
         let is_used_on_node = |claim: &volumes::Reference| {
             self.is_referenced_by_pod(node, ReferencedKind::Claim, &claim.namespace, &claim.name, objects)
         };
-        ingress::references_tls_secret(node, namespace, name, objects)
+        ingress::references_secret(node, namespace, name, objects)
             || volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
     }
 

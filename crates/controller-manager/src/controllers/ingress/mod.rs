@@ -5,6 +5,7 @@
 //! controller writes the status and events, so that they are written once and not by every node.
 
 mod host_record;
+mod policy;
 mod problems;
 
 use crate::controllers::load_balancer;
@@ -37,10 +38,10 @@ const INGRESSES_BY_SERVICE: Index = Index::Computed {
     name: "service",
     values: |item| parsed_ingress(item).into_iter().flat_map(|i| i.backends()).map(|b| b.service.clone()).collect(),
 };
-/// Ingresses by the names of their TLS Secrets.
+/// Ingresses by the names of their Secrets.
 const INGRESSES_BY_SECRET: Index = Index::Computed {
     name: "secret",
-    values: |item| parsed_ingress(item).into_iter().flat_map(|i| i.secrets()).cloned().collect(),
+    values: |item| parsed_ingress(item).into_iter().flat_map(|i| i.all_secrets()).cloned().collect(),
 };
 
 /// An Ingress in the form that the proxies use, or None if it cannot be parsed.
@@ -79,7 +80,9 @@ pub(crate) fn def() -> ControllerDef {
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<Service>(keys_for_service).indexed(load_balancer::MANAGED_SERVICES),
             Watch::mapped::<Secret>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SECRET)),
-            Watch::mapped::<ConfigMap>(host_record::keys_for_config_map),
+            Watch::mapped::<ConfigMap>(|delta, view| {
+                [host_record::keys_for_config_map(delta, view), policy::keys_for_config_map(delta, view)].concat()
+            }),
         ],
         writes: vec![
             Access::subresource::<Ingress>("status", &["update", "patch"]),
@@ -169,6 +172,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     match key.kind.as_str() {
         ADDRESSES_KEY_KIND => plan_addresses(context.view),
         host_record::KEY_KIND => host_record::plan(context.view),
+        policy::KEY_KIND => Ok(policy::plan(context.view)),
         _ => plan_events(context.view, key),
     }
 }

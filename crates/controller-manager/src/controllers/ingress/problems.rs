@@ -1,6 +1,6 @@
 //! Finds problems with an Ingress, and returns them as event reasons and messages.
 
-use super::{MAX_EVENTS, host_record, served_ingresses};
+use super::{MAX_EVENTS, host_record, policy, served_ingresses};
 use crate::controllers::load_balancer;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kybern_api::ingress::{
@@ -116,6 +116,11 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     let (unsupported, annotations): (Vec<_>, Vec<_>) =
         ingress.annotation_problems.iter().partition(|problem| problem.kind == ProblemKind::Unsupported);
     let mut problems: Vec<Problem> = annotations.iter().map(|p| (p.kind.event_reason(), p.message.clone())).collect();
+    problems.extend(policy::access_problems(&ingress.settings.access, &ingress.namespace, view));
+    problems.extend(check_canary(ingress, &served));
+    let backend_secret = ingress.settings.proxy_tls.secret.as_ref();
+    let missing_secret = backend_secret.filter(|name| view.get::<Secret>(&ingress.namespace, name).is_none());
+    problems.extend(missing_secret.map(|name| ("SecretNotFound", format!("secret {name:?} not found"))));
     problems.extend(load_balancer::ingress_port_owners(view, class).into_iter().map(|(port, service)| {
         let message = format!("port {port} of the nodes belongs to Service {service}, which claimed it first; give that Service an address from a pool, or the Ingress proxy other ports");
         ("PortConflict", message)
@@ -140,6 +145,28 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     Ok(problems)
 }
 
+/// Reports a path of a canary that gets no requests.
+fn check_canary(ingress: &Ingress, served: &[&Ingress]) -> Option<Problem> {
+    fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
+        ingress.rules.iter().flat_map(|rule| rule.paths.iter().map(|path| (rule.host.as_str(), path.path.as_str())))
+    }
+    if !ingress.settings.canary.enabled {
+        return None;
+    }
+    let neighbours = served.iter().copied().filter(|other| other.namespace == ingress.namespace);
+    let (canaries, mains): (Vec<_>, Vec<_>) = neighbours.partition(|other| other.settings.canary.enabled);
+    let available: HashSet<_> = mains.into_iter().flat_map(paths).collect();
+    let taken: HashSet<_> =
+        canaries.into_iter().filter(|other| compare_age(other, ingress).is_lt()).flat_map(paths).collect();
+    let (host, path) = paths(ingress).find(|path| !available.contains(path) || taken.contains(path))?;
+    Some((
+        "InvalidPath",
+        format!(
+            "path {path:?} of host {host:?}: a canary needs an Ingress with the same path that has no older canary"
+        ),
+    ))
+}
+
 fn check_service(backend: &Backend, ingress: &Ingress, view: &View) -> Result<Option<Problem>, Error> {
     let name = &backend.service;
     let Some(service) = view.find::<Service>(&ingress.namespace, name)? else {
@@ -147,7 +174,8 @@ fn check_service(backend: &Backend, ingress: &Ingress, view: &View) -> Result<Op
     };
     let spec = service.spec.unwrap_or_default();
     if spec.type_.as_deref() == Some("ExternalName") {
-        return Ok(Some(("UnsupportedBackend", format!("service {name:?} has no endpoints: it is an ExternalName"))));
+        let error = policy::read(view).check_external_name(&spec.external_name.unwrap_or_default()).err();
+        return Ok(error.map(|reason| ("UnsupportedBackend", format!("service {name:?} has no endpoints: {reason}"))));
     }
     let mut ports = spec.ports.iter().flatten();
     let (has_port, port) = match &backend.port {

@@ -1,0 +1,47 @@
+//! Reads the administrator's [`ProxyPolicy`], and reports its problems and the access rules that cannot work.
+
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
+use kybern_api::ingress::{AccessRules, POLICY_CONFIG_MAP, PasswordFile, ProxyPolicy};
+use kybern_client::store::Delta;
+use kybern_reconcile::def::Key;
+use kybern_reconcile::plan::{EventRecord, Plan, reference};
+use kybern_reconcile::view::View;
+
+/// The `kind` of the work queue key that checks the policy.
+pub(super) const KEY_KIND: &str = "policy";
+
+pub(crate) fn read(view: &View) -> ProxyPolicy {
+    let item = view.get::<ConfigMap>(POLICY_CONFIG_MAP.0, POLICY_CONFIG_MAP.1);
+    item.map(|item| ProxyPolicy::from_object(&item.object)).unwrap_or_default()
+}
+
+pub(super) fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
+    if delta.latest().map(Key::of) != Some(Key::new(POLICY_CONFIG_MAP.0, POLICY_CONFIG_MAP.1)) {
+        return Vec::new();
+    }
+    view.of::<Ingress>().iter().map(Key::of).chain([Key { kind: KEY_KIND.into(), ..Key::default() }]).collect()
+}
+
+pub(super) fn plan(view: &View) -> Plan {
+    let mut plan = Plan::none();
+    let Some(item) = view.get::<ConfigMap>(POLICY_CONFIG_MAP.0, POLICY_CONFIG_MAP.1) else { return plan };
+    for message in read(view).problems.into_iter().take(super::MAX_EVENTS) {
+        let involved_object = reference::<ConfigMap>(&item.object);
+        plan.add_event(EventRecord { involved_object, warning: true, reason: "InvalidSetting".into(), message });
+    }
+    plan
+}
+
+/// Returns the reason and message of an event for each kind of authentication that cannot work.
+pub(crate) fn access_problems(rules: &AccessRules, namespace: &str, view: &View) -> Vec<(&'static str, String)> {
+    let url_problem = rules.auth_url.as_ref().and_then(|url| read(view).check_auth_url(url, namespace).err());
+    let secret_problem = rules.auth_secret.as_ref().and_then(|name| {
+        let Some(secret) = view.get::<Secret>(namespace, name) else {
+            return Some(("SecretNotFound", format!("secret {name:?} not found")));
+        };
+        let problem = PasswordFile::from_secret(&secret.object, rules.auth_secret_is_map).problem()?;
+        Some(("InvalidPasswords", format!("secret {name:?}: {problem}")))
+    });
+    url_problem.map(|message| ("AuthURLNotAllowed", message)).into_iter().chain(secret_problem).collect()
+}

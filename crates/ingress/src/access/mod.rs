@@ -1,0 +1,76 @@
+//! Enforces the access rules of an Ingress, a Gateway or a route. Whatever cannot be checked is refused.
+
+mod basic;
+mod external;
+mod rate_limit;
+
+pub(crate) use basic::Passwords;
+pub(crate) use rate_limit::RateLimiter;
+
+use crate::forward::Upstream;
+use crate::proxy::ErrorResponse;
+use crate::request::ClientRequest;
+use crate::target::Target;
+use http::StatusCode;
+use kybern_api::ingress::{Settings, ranges_contain};
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+const NOT_APPLICABLE: ErrorResponse = ErrorResponse::new(
+    StatusCode::FORBIDDEN,
+    "an access rule cannot be applied; see the events of the Ingress or route",
+);
+
+/// The access rules of one object, with all that is needed to check them.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) limiter: Arc<RateLimiter>,
+    /// None if the Secret is missing.
+    pub(crate) passwords: Option<Arc<Passwords>>,
+    /// None if the object may not use its authentication service.
+    pub(crate) auth_service: Option<Target>,
+}
+
+impl Guard {
+    /// Checks the source ranges, and counts a request or connection against the rate limits.
+    pub(crate) fn check_client(&self, client: IpAddr) -> Result<(), ErrorResponse> {
+        let rules = &self.settings.access;
+        if self.settings.denies_all || (rules.auth_url.is_some() && self.auth_service.is_none()) {
+            return Err(NOT_APPLICABLE);
+        }
+        let is_allowed = rules.allowed_sources.is_empty()
+            || ranges_contain(&rules.allowed_sources, client)
+            || (rules.satisfy_any && rules.authenticates());
+        if !is_allowed || ranges_contain(&rules.denied_sources, client) {
+            return Err(ErrorResponse::new(StatusCode::FORBIDDEN, "the client's address is not allowed"));
+        }
+        if !ranges_contain(&rules.unlimited_sources, client) && !self.limiter.admit(rules, client, Instant::now()) {
+            return Err(ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "the client has exceeded its rate limit"));
+        }
+        Ok(())
+    }
+
+    /// Authenticates a request that has passed [`Self::check_client`].
+    pub(crate) async fn authenticate(
+        &self,
+        request: &mut ClientRequest<'_>,
+        upstream: &Upstream,
+    ) -> Result<(), ErrorResponse> {
+        let rules = &self.settings.access;
+        external::remove_identity_headers(rules, &mut request.head.headers);
+        if rules.satisfy_any && ranges_contain(&rules.allowed_sources, request.client.connection.client) {
+            return Ok(());
+        }
+        if rules.basic_auth {
+            match basic::authenticate(self.passwords.as_ref(), &rules.auth_realm, &mut request.head.headers).await {
+                Ok(()) if !rules.satisfy_any => {}
+                Err(_) if rules.satisfy_any && rules.auth_url.is_some() => {}
+                result => return result,
+            }
+        }
+        let Some(url) = &rules.auth_url else { return Ok(()) };
+        external::authenticate(rules, url, self.auth_service.as_ref().ok_or(NOT_APPLICABLE)?, request, upstream).await
+    }
+}

@@ -1,0 +1,165 @@
+//! TLS connections to backends.
+
+use kybern_client::http::{insecure_tls_config, system_ca_bundle};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use smol_str::SmolStr;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+use x509_parser::extensions::GeneralName;
+
+/// Timeout for a TLS handshake with an endpoint.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The CAs of the node's operating system.
+pub(crate) static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
+    LazyLock::new(|| Arc::new(crate::tls::parse_roots(&system_ca_bundle())));
+
+/// The names by which a backend is addressed and verified.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct BackendNames {
+    /// The server name. If empty, it is the endpoint's address.
+    pub(crate) server: SmolStr,
+    pub(crate) sends_sni: bool,
+    /// Host names and URIs. If there are any, the certificate needs one of them instead of the server name.
+    pub(crate) alternatives: Vec<SmolStr>,
+}
+
+/// The trust, names and client certificate for connections to a backend.
+#[derive(Debug)]
+pub(crate) struct BackendTls {
+    /// Keeps the pooled connections of different settings apart.
+    id: u64,
+    config: ClientConfig,
+    server_name: SmolStr,
+    /// Kept because caches identify it by its address.
+    _identity: Option<Arc<CertifiedKey>>,
+}
+
+impl BackendTls {
+    /// Without `roots`, any certificate is accepted.
+    pub(crate) fn new(
+        names: BackendNames,
+        roots: Option<Arc<RootCertStore>>,
+        identity: Option<Arc<CertifiedKey>>,
+    ) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let mut config = Arc::unwrap_or_clone(insecure_tls_config(&[]));
+        config.enable_sni = names.sends_sni;
+        if let Some(roots) = roots {
+            let algorithms = config.crypto_provider().signature_verification_algorithms;
+            config.dangerous().set_certificate_verifier(Arc::new(Verifier {
+                roots,
+                alternatives: names.alternatives,
+                algorithms,
+            }));
+        }
+        if let Some(identity) = &identity {
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity.clone()));
+        }
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), config, server_name: names.server, _identity: identity }
+    }
+}
+
+/// An endpoint's address, and the identity of its TLS settings.
+pub(crate) type PoolKey = (SocketAddr, Option<u64>);
+
+/// An endpoint, and how to connect to it.
+#[derive(Clone, Copy)]
+pub(crate) struct Dialer<'a> {
+    pub(crate) endpoint: SocketAddr,
+    pub(crate) tls: Option<&'a Arc<BackendTls>>,
+    pub(crate) timeout: Duration,
+}
+
+impl Dialer<'_> {
+    pub(crate) fn pool_key(self) -> PoolKey {
+        (self.endpoint, self.tls.map(|tls| tls.id))
+    }
+
+    /// Opens a connection. With TLS, it offers the protocol `alpn`.
+    pub(crate) async fn connect(self, alpn: Option<&str>) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
+        let stream = timeout(self.timeout, TcpStream::connect(self.endpoint)).await??;
+        stream.set_nodelay(true)?;
+        let Some(tls) = self.tls else { return Ok(Either::Left(stream)) };
+        let name = match tls.server_name.as_str() {
+            "" => ServerName::from(self.endpoint.ip()),
+            name => ServerName::try_from(name.to_owned()).map_err(io::Error::other)?,
+        };
+        let mut config = tls.config.clone();
+        config.alpn_protocols.extend(alpn.map(Vec::from));
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        Ok(Either::Right(timeout(HANDSHAKE_TIMEOUT.max(self.timeout), handshake).await??))
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    roots: Arc<RootCertStore>,
+    alternatives: Vec<SmolStr>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Returns true if a certificate has this URI or wildcard among its names, which webpki cannot look for.
+fn lists_name(certificate: &[u8], expected: &str) -> bool {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
+    let expected = if expected.contains(':') { GeneralName::URI(expected) } else { GeneralName::DNSName(expected) };
+    names.value.general_names.contains(&expected)
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        server: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, self.algorithms.all)?;
+        let has_name = |name: &SmolStr| match ServerName::try_from(name.as_str()) {
+            Ok(host) => verify_server_name(&parsed, &host).is_ok(),
+            Err(_) => lists_name(leaf, name),
+        };
+        if self.alternatives.is_empty() {
+            verify_server_name(&parsed, server)?;
+        } else if !self.alternatives.iter().any(has_name) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, leaf, signature, &self.algorithms)
+    }
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, leaf, signature, &self.algorithms)
+    }
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

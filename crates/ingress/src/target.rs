@@ -1,0 +1,65 @@
+//! The result of routing a request. The paths of Ingresses and the rules of routes both compile to a [`Target`].
+
+use crate::access::Guard;
+use crate::backend::Backend;
+use crate::backend_tls::BackendTls;
+use crate::canary::CanaryTarget;
+use crate::metrics::{RouteLabels, RouteSeries};
+use crate::proxy::ErrorResponse;
+use kybern_api::ingress::{Backend as ServiceRef, Settings};
+use smol_str::SmolStr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The destination of a route and its settings.
+#[derive(Debug, Default)]
+pub struct Target {
+    /// The route's metric labels.
+    pub route: RouteLabels,
+    /// The route's time series.
+    pub(crate) series: RouteSeries,
+    /// The namespace of the Ingress or route.
+    pub namespace: SmolStr,
+    /// The Service and port, if the target belongs to an Ingress.
+    pub service: Option<ServiceRef>,
+    /// The Service's endpoints.
+    pub backend: Arc<Backend>,
+    /// The settings, such as timeouts.
+    pub settings: Arc<Settings>,
+    /// The access rules. A request must pass all of them.
+    pub(crate) guards: Vec<Arc<Guard>>,
+    /// The TLS settings for the backend, if they differ from the default.
+    pub(crate) tls: Option<Arc<BackendTls>>,
+    /// The response that requests get instead of being forwarded.
+    pub(crate) failure: Option<ErrorResponse>,
+    pub(crate) canary: OnceLock<Box<CanaryTarget>>,
+}
+
+impl Target {
+    /// Creates a target without access rules.
+    pub fn new(backend: Arc<Backend>, settings: Arc<Settings>) -> Self {
+        Self { backend, settings, ..Self::default() }
+    }
+}
+
+/// 2^32 divided by the golden ratio. Its multiples are spread evenly, also over short runs.
+const GOLDEN_STEP: u32 = 0x9E37_79B9;
+
+/// Divides requests by weight.
+#[derive(Debug)]
+pub(crate) struct Sampler(AtomicU32);
+
+impl Default for Sampler {
+    /// Each sampler starts elsewhere, so that frequent changes of the table do not favour one backend.
+    fn default() -> Self {
+        static START: AtomicU32 = AtomicU32::new(0);
+        Self(START.fetch_add(GOLDEN_STEP, Ordering::Relaxed).into())
+    }
+}
+
+impl Sampler {
+    /// Returns the next number below `total`.
+    pub(crate) fn next_below(&self, total: u32) -> u32 {
+        ((u64::from(self.0.fetch_add(GOLDEN_STEP, Ordering::Relaxed)) * u64::from(total)) >> 32) as u32
+    }
+}

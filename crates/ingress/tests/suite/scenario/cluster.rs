@@ -1,0 +1,102 @@
+//! The cluster of a scenario. It has the Services `a`, `b`, `c` and `auth` in the namespaces `ns` and `other`.
+
+use super::backends::{self, CA, OTHER_CA};
+use crate::controller::start_proxy;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kybern_client::memory::MemoryApi;
+use kybern_client::transport::{MERGE_PATCH, Resource};
+use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_ingress::Config;
+use kybern_json::{Value, json};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use tokio_util::sync::DropGuard;
+
+pub const HTTP_PORT: u16 = 18080;
+pub const HTTPS_PORT: u16 = 18443;
+
+pub struct Cluster {
+    pub api: MemoryApi,
+    /// The node's address.
+    pub ip: Ipv4Addr,
+    pub variables: Vec<(String, String)>,
+    /// The last cookie that the client has received.
+    pub cookie: String,
+    writer: Writer,
+    _guard: DropGuard,
+}
+
+pub fn resource(kind: &str) -> Resource {
+    let plural = kind.to_lowercase() + if kind.ends_with('s') { "es" } else { "s" };
+    crate::controller::resource(&plural)
+}
+
+/// Returns a loopback address that no other scenario or test process uses.
+fn unique_address() -> Ipv4Addr {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, NEXT.fetch_add(1, Ordering::Relaxed), high, low)
+}
+
+impl Cluster {
+    pub async fn start() -> Self {
+        let (api, ip) = (MemoryApi::default(), unique_address());
+        let config = Config { http: (ip, HTTP_PORT).into(), https: (ip, HTTPS_PORT).into() };
+        let (writer, _guard) = start_proxy(Arc::new(api.clone()), config, IpAddr::is_loopback);
+        let variables =
+            [("%ca%", &CA), ("%other-ca%", &OTHER_CA)].map(|(name, ca)| (name.to_owned(), json!(ca.pem()).to_string()));
+        let mut cluster = Self { api, ip, variables: variables.into(), cookie: String::new(), writer, _guard };
+        cluster.apply("Node", "/n1", json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}})).await;
+        cluster.apply("IngressClass", "/kybern", json!({"spec": {"controller": "kybern.io/ingress"}})).await;
+        for name in ["a", "b", "c", "auth"] {
+            let tcp = backends::start_tcp(name).await;
+            cluster.variables.push((format!("%port-{name}%"), tcp.to_string()));
+            let ports = |[http, h2c]: [u16; 2]| json!([{"name": "http", "port": http}, {"name": "h2c", "port": h2c, "appProtocol": "kubernetes.io/h2c"}]);
+            for key in [format!("ns/{name}"), format!("other/{name}")] {
+                cluster.apply("Service", &key, json!({"spec": {"ports": ports([80, 81])}})).await;
+                let (labels, endpoints) =
+                    (json!({"kubernetes.io/service-name": name}), json!([{"addresses": ["127.0.0.1"]}]));
+                let slice = json!({"metadata": {"labels": labels}, "endpoints": endpoints, "ports": ports([tcp, tcp])});
+                cluster.apply("EndpointSlice", &key, slice).await;
+            }
+        }
+        cluster
+    }
+
+    /// Creates or patches an object. The fields `nginx` and `kybern` stand for annotations with these prefixes.
+    pub async fn apply(&self, kind: &str, key: &str, mut object: Value) {
+        let (namespace, name) = key.split_once('/').expect("a key");
+        let mut take = |field: &str| object.as_object_mut().and_then(|map| map.remove(field)).unwrap_or(json!({}));
+        let [nginx, kybern, strings] = ["nginx", "kybern", "stringData"].map(&mut take);
+        for (prefix, annotations) in [("nginx.ingress.kubernetes.io", nginx), ("kybern.io", kybern)] {
+            for (key, value) in annotations.as_object().expect("a map") {
+                object["metadata"]["annotations"][format!("{prefix}/{key}").as_str()] = value.clone();
+            }
+        }
+        for (key, value) in strings.as_object().expect("a map") {
+            object["data"][key.as_str()] = BASE64_STANDARD.encode(value.as_str().expect("text")).into();
+        }
+        object["metadata"]["name"] = name.into();
+        let path = ObjectPath { resource: &resource(kind), namespace, name, subresource: "" };
+        if self.api.tree(path.resource, namespace, name).is_some() {
+            self.writer.patch(path, MERGE_PATCH, &object).await.expect("patch");
+        } else {
+            object["metadata"]["creationTimestamp"] = format!("{}-01-01T00:00:00Z", 2030 + self.api.writes()).into();
+            self.writer.create(ObjectPath { name: "", ..path }, &object).await.expect("create");
+        }
+    }
+
+    pub async fn delete(&self, kind: &str, key: &str) {
+        let (namespace, name) = key.split_once('/').expect("a key");
+        let path = ObjectPath { resource: &resource(kind), namespace, name, subresource: "" };
+        self.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    }
+
+    /// Lets the proxy apply all changes. It runs on this thread and needs no I/O for that, so no clock is involved.
+    pub async fn wait_for_proxy(&self) {
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Runs `scenarios/*.txt`: each scenario gets an in-memory API, a proxy and backends on loopback.
+//!
+//! `== NAME` begins a scenario. The steps before the first one run in all scenarios of the file. A step is one line,
+//! with the indented lines after it:
+//!
+//! | Step | Effect |
+//! |---|---|
+//! | `Kind NAMESPACE/NAME {YAML}` | creates or patches an object |
+//! | `delete Kind NAMESPACE/NAME` | deletes it |
+//! | `certificate NAMESPACE/NAME HOST` | writes a TLS Secret |
+//! | `let NAME TEXT` | replaces `%NAME%` in later steps |
+//! | `METHOD URL \| OPTION => FACT \| FACT` | sends a [request](client::observe), and checks the result |
+//! | `split METHOD URL => a 70 \| b 30` | checks the shares of 100 requests, rounded to tens |
+//!
+//! `!FACT` means that no fact begins with this text, and `FACT...` that one does.
+
+mod backends;
+mod client;
+mod cluster;
+
+use cluster::Cluster;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Only ends a step that hangs.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn run_step(cluster: &mut Cluster, step: &str) -> Vec<String> {
+    let (verb, rest) = step.split_once(' ').expect("a step");
+    let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
+    match verb {
+        "let" => cluster.variables.push((format!("%{first}%"), second.into())),
+        "delete" => cluster.delete(first, second).await,
+        "certificate" => cluster.apply("Secret", first, backends::CA.secret(second)).await,
+        "split" => {
+            let mut counts = BTreeMap::<String, u32>::new();
+            for _ in 0..100 {
+                let facts = client::observe(cluster, rest).await;
+                let backend = facts.iter().find_map(|fact| fact.strip_prefix("to ")).unwrap_or(&facts[0]);
+                *counts.entry(backend.into()).or_default() += 1;
+            }
+            return counts.iter().map(|(name, count)| format!("{name} {}", (count + 5) / 10 * 10)).collect();
+        }
+        kind if second.starts_with('{') => {
+            cluster.apply(kind, first, serde_saphyr::from_str(second).unwrap_or_else(|e| panic!("{step}: {e}"))).await;
+        }
+        _ => return client::observe(cluster, step).await,
+    }
+    Vec::new()
+}
+
+fn holds(expected: &str, facts: &[String]) -> bool {
+    let has_prefix = |prefix: &str| facts.iter().any(|fact| fact.starts_with(prefix));
+    match (expected.strip_prefix('!'), expected.strip_suffix("...")) {
+        (Some(prefix), _) => !has_prefix(prefix),
+        (_, Some(prefix)) => has_prefix(prefix),
+        _ => facts.iter().any(|fact| fact == expected),
+    }
+}
+
+async fn run_file(name: &str) {
+    let text = std::fs::read_to_string(format!("scenarios/{name}.txt")).expect("a file").replace("\n  ", " ");
+    let (common, scenarios) = text.split_once("\n== ").expect("a scenario");
+    let mut failures = Vec::new();
+    for (title, steps) in scenarios.split("\n== ").map(|text| text.split_once('\n').expect("steps")) {
+        let mut cluster = Cluster::start().await;
+        for line in common.lines().chain(steps.lines()).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let line = cluster.variables.iter().fold(line.to_owned(), |line, (name, value)| line.replace(name, value));
+            let (step, expected) = line.split_once(" => ").unwrap_or((&line, ""));
+            let facts = tokio::time::timeout(STEP_TIMEOUT, run_step(&mut cluster, step)).await.expect(step);
+            assert!(facts.is_empty() || !expected.is_empty(), "{step} checks nothing");
+            if let Some(missing) = expected.split_terminator(" | ").find(|fact| !holds(fact, &facts)) {
+                failures.push(format!("{title}: {step}\n  expected {missing:?} in {facts:?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn ingress_access() {
+    run_file("ingress-access").await;
+}
+
+#[tokio::test]
+async fn ingress_traffic() {
+    run_file("ingress-traffic").await;
+}
