@@ -25,7 +25,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("admission", &["api"]),
     ("client", &["api", "wire", "supervise"]),
     ("reconcile", &["api", "client", "supervise"]),
-    ("ingress", &["api", "client"]),
+    ("gateway", &["api", "client"]),
+    ("ingress", &["api", "client", "gateway"]),
     ("console-proxy", &["api", "client", "console"]),
     ("node-network", &["api", "client", "wire", "node-support", "supervise"]),
     (
@@ -46,7 +47,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "supervise",
         ],
     ),
-    ("controller-manager", &["api", "extensions", "client", "reconcile", "supervise"]),
+    ("controller-manager", &["api", "gateway", "extensions", "client", "reconcile", "supervise"]),
     ("scheduler", &["api", "cel", "client", "reconcile", "supervise"]),
     (
         "node-agent",
@@ -112,6 +113,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "apiserver",
             "controller-manager",
             "scheduler",
+            "gateway",
             "ingress",
             "node-network",
             "node-agent",

@@ -9,6 +9,10 @@ use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use tokio::sync::oneshot;
+
+/// Maximum size of a body that is copied for mirrors.
+const MAX_COPY_BYTES: usize = 256 << 10;
 
 /// Reasons why a body ends early.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +33,25 @@ struct BodyState {
     has_been_read: bool,
     has_ended: bool,
     made_progress: bool,
+    /// The data so far, while anybody waits for a copy.
+    copied: Vec<u8>,
+    copy_receivers: Vec<oneshot::Sender<Bytes>>,
+}
+
+impl BodyState {
+    /// Adds data to the copy, and delivers the copy at the end of the body.
+    fn record(&mut self, data: &[u8]) {
+        if self.copy_receivers.is_empty() {
+            return;
+        }
+        self.copied.extend_from_slice(data);
+        if self.copied.len() > MAX_COPY_BYTES {
+            (self.copied, self.copy_receivers) = Default::default();
+        } else if self.has_ended || self.body.is_end_stream() {
+            let bytes = Bytes::from(std::mem::take(&mut self.copied));
+            self.copy_receivers.drain(..).for_each(|receiver| _ = receiver.send(bytes.clone()));
+        }
+    }
 }
 
 /// A request body that is shared between the attempts to send the request.
@@ -53,8 +76,17 @@ impl SharedBody {
             has_been_read: false,
             has_ended: false,
             made_progress: false,
+            copied: Vec::new(),
+            copy_receivers: Vec::new(),
         };
         Self(Arc::new(Mutex::new(state)))
+    }
+    /// Returns the whole body once it has been sent, unless it is too large. Must be called before it is read.
+    pub(crate) fn copy(&self) -> oneshot::Receiver<Bytes> {
+        let ((sender, receiver), mut state) = (oneshot::channel(), self.0.lock());
+        state.copy_receivers.push(sender);
+        state.record(&[]);
+        receiver
     }
     /// Returns true if another attempt can still send the whole body.
     pub(crate) fn is_replayable(&self) -> bool {
@@ -83,6 +115,7 @@ impl Body for SharedBody {
         let mut state = self.0.lock();
         let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else {
             state.has_ended = true;
+            state.record(&[]);
             return Poll::Ready(None);
         };
         let frame = frame?;
@@ -96,6 +129,7 @@ impl Body for SharedBody {
                 }
             }
         }
+        state.record(frame.data_ref().map_or(&[][..], |data| data));
         Poll::Ready(Some(Ok(frame)))
     }
     fn is_end_stream(&self) -> bool {

@@ -1,25 +1,28 @@
-//! Applies the cluster's Ingresses to the proxy, and keeps the proxy's ports open as long as there is an Ingress to
-//! serve.
+//! Applies the cluster's Ingresses and Gateways to the proxy, and keeps their ports open.
 
 use crate::backend::{EndpointFilter, service_of};
+use crate::gateway::{self, GatewayCaches, GatewayWatches};
 use crate::listeners::{Config, PortRole};
 use crate::metrics::Metrics;
-use crate::ports::OpenPorts;
+use crate::ports::{OpenPorts, PortServer};
 use crate::proxy::Proxy;
 use crate::resolver::{Caches, Resolver};
 use crate::routes::Table;
 use crate::secrets::ObjectWatches;
 use crate::tls::{self, Certificates};
+use kybern_api::ingress::gateway::{CLAIMS_CONFIG_MAP, is_gateway_service};
 use kybern_api::ingress::{self as api, HOSTS_CONFIG_MAP, HostOwners, HostRecord, POLICY_CONFIG_MAP, ProxyPolicy};
 use kybern_api::object::Object;
+use kybern_api::tree::{list, text};
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, Extract, ExtractFn, Item, NamespacedName, SLICES_BY_SERVICE, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_client::write::Writer;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -33,7 +36,7 @@ const NEW_SECRET_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {
-    /// The client for Ingresses, IngressClasses and the proxy's ConfigMaps. It uses the proxy's service account.
+    /// The client for Ingresses, Gateway API and the proxy's ConfigMaps. It uses the proxy's service account.
     pub proxy_client: Arc<dyn Transport>,
     /// The client for Secrets. It uses the node's identity, which may read the Secrets that the Ingresses on this node
     /// refer to.
@@ -77,7 +80,7 @@ impl Ingress {
         let extract: ExtractFn = Arc::new(parse_ingress);
         let ingresses = start_informer("networking.k8s.io", "ingresses", Selection::default(), Some(extract));
         let classes = start_informer("networking.k8s.io", "ingressclasses", Selection::default(), None);
-        let config_maps = [HOSTS_CONFIG_MAP, POLICY_CONFIG_MAP].map(|(namespace, name)| {
+        let config_maps = [HOSTS_CONFIG_MAP, POLICY_CONFIG_MAP, CLAIMS_CONFIG_MAP].map(|(namespace, name)| {
             let selection = Selection {
                 namespace: namespace.into(),
                 fields: format!("metadata.name={name}"),
@@ -92,6 +95,8 @@ impl Ingress {
         };
         let resolver = Resolver {
             secrets: watches("secrets"),
+            config_maps: watches("configmaps"),
+            gateway: GatewayCaches::default(),
             services: self.sources.services,
             slices: self.sources.slices,
             policy: Arc::default(),
@@ -99,7 +104,15 @@ impl Ingress {
             caches: Caches::default(),
         };
         let mut controller = Controller {
-            ports: OpenPorts::new(proxy.clone(), tls),
+            ports: OpenPorts::new(PortServer {
+                proxy: proxy.clone(),
+                tls,
+                node: self.node.clone(),
+                writer: Writer::new(self.sources.node_client, "ingress-proxy", 0),
+            }),
+            client: self.sources.proxy_client,
+            gateway_services: HashSet::new(),
+            gateway_watches: None,
             proxy,
             resolver,
             certificates,
@@ -146,6 +159,10 @@ struct Controller {
     certificates: Arc<Certificates>,
     resolver: Resolver,
     ports: OpenPorts,
+    client: Arc<dyn Transport>,
+    /// The Services that belong to Gateways.
+    gateway_services: HashSet<NamespacedName>,
+    gateway_watches: Option<GatewayWatches>,
 }
 
 /// Everything that the proxy needs to serve one state of the cluster.
@@ -164,6 +181,13 @@ pub(crate) fn notify_on_change(informer: &Informer, changed: &Arc<Notify>, is_re
         }
         true
     }));
+}
+
+fn node_addresses(node: &Object) -> Vec<IpAddr> {
+    list(&node.tree().unwrap_or_default(), "status.addresses")
+        .iter()
+        .filter_map(|entry| text(entry, "address").parse().ok())
+        .collect()
 }
 
 async fn wait_for_sync(informers: &[Arc<Informer>]) {
@@ -196,6 +220,7 @@ impl Controller {
                 Some(delta) = nodes.recv() => self.affects_this_node(&delta),
                 () = self.ports.join(), if self.ports.has_tasks() => false,
                 () = self.resolver.secrets.changed() => true,
+                () = self.resolver.config_maps.changed() => true,
                 () = self.changed.notified() => {
                     self.update_routes().await;
                     false
@@ -208,11 +233,16 @@ impl Controller {
     }
 
     /// Updates a Service's endpoints. Returns true if the table depends on the change too.
-    fn apply_service_change(&self, delta: &Delta) -> bool {
+    fn apply_service_change(&mut self, delta: &Delta) -> bool {
         let Some(item) = delta.latest() else { return false };
         let name = NamespacedName::of(&item.object);
         self.resolver.update_endpoints(&name);
-        false
+        let is_referenced = self.resolver.gateway.services.remove(&name).is_some();
+        let has_new_role = match delta.new.is_some() && is_gateway_service(&item.object.metadata) {
+            true => self.gateway_services.insert(name),
+            false => self.gateway_services.remove(&name),
+        };
+        is_referenced || has_new_role
     }
 
     /// Updates the endpoints of a slice's Service. The table never depends on them, so this returns false.
@@ -226,7 +256,7 @@ impl Controller {
     }
 
     fn affects_this_node(&self, delta: &Delta) -> bool {
-        let state = |item: &Item| item.object.metadata.labels.clone();
+        let state = |item: &Item| (item.object.metadata.labels.clone(), node_addresses(&item.object));
         delta.latest().is_some_and(|item| item.object.metadata.name == self.node.name)
             && delta.old.as_ref().map(state) != delta.new.as_ref().map(state)
     }
@@ -245,7 +275,11 @@ impl Controller {
         ingresses.retain(|i| classes.iter().any(|c| c.name == i.class));
         ingresses.sort_by(|a, b| api::compare_age(a, b));
         let record = self.config_map(HOSTS_CONFIG_MAP, HostRecord::from_object);
-        let owners = HostOwners::new(record.as_ref(), ingresses.iter().flat_map(|i| i.host_claims()));
+        let of_routes = self.config_map(CLAIMS_CONFIG_MAP, HostRecord::from_object).unwrap_or_default();
+        let owners = HostOwners::new(
+            record.as_ref(),
+            ingresses.iter().flat_map(|i| i.host_claims()).chain(of_routes.gateway_claims()),
+        );
         classes.retain(|c| c.is_served_by(&node.object.metadata));
         ingresses.retain(|i| classes.iter().any(|c| c.name == i.class));
         (ingresses, owners)
@@ -254,7 +288,7 @@ impl Controller {
     async fn update_routes(&mut self) {
         self.resolver.set_policy(self.config_map(POLICY_CONFIG_MAP, ProxyPolicy::from_object).unwrap_or_default());
         let mut state = self.build();
-        let new_watches = self.resolver.secrets.new_watches();
+        let new_watches = [self.resolver.secrets.new_watches(), self.resolver.config_maps.new_watches()].concat();
         if !new_watches.is_empty() {
             _ = tokio::time::timeout(NEW_SECRET_TIMEOUT, wait_for_sync(&new_watches)).await;
             state = self.build();
@@ -273,11 +307,24 @@ impl Controller {
         if !ingresses.is_empty() {
             sockets.extend([(self.config.http, PortRole::Http), (self.config.https, PortRole::Https)]);
         }
-        self.watch_endpoints(!ingresses.is_empty());
+        self.watch_endpoints(!ingresses.is_empty() || !self.gateway_services.is_empty());
         let mut table = Table::new(&ingresses, owners, &self.proxy.routes(), |ingress, service| {
             self.resolver.ingress_target(ingress, service)
         });
         table.policy = self.resolver.policy.clone();
+        let node =
+            self.nodes.get(&self.node).filter(|node| node.object.metadata.label(api::NODE_LABEL) != Some("false"));
+        match node.filter(|_| !self.gateway_services.is_empty()) {
+            Some(node) => {
+                let watches = self
+                    .gateway_watches
+                    .get_or_insert_with(|| GatewayWatches::start(self.client.clone(), self.changed.clone()));
+                table.gateways =
+                    gateway::build(watches, &mut self.resolver, self.config, &node_addresses(&node.object));
+                sockets.extend(&table.gateways.sockets);
+            }
+            None => (self.gateway_watches, self.resolver.gateway) = Default::default(),
+        }
         let secrets = &mut self.resolver.secrets;
         let certificates = table
             .tls_secrets

@@ -12,16 +12,20 @@ use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body;
+use http_body_util::Either;
 use hyper_util::rt::TokioIo;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Bounds on the number of attempts per request. If there is only one endpoint, it is tried twice, because the first
 /// attempt may hit an idle connection that has just been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
+
+const TIMED_OUT: ErrorResponse = ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time");
 
 /// The connections to endpoints.
 #[derive(Debug)]
@@ -98,6 +102,20 @@ impl Upstream {
         Err(error_response)
     }
 
+    /// Like [`Self::send`], but the whole response must arrive within `timeout`.
+    pub(crate) async fn send_within(
+        &self,
+        timeout: Duration,
+        request: UpstreamRequest<'_>,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let deadline = Box::pin(tokio::time::sleep(timeout));
+        let mut response = tokio::time::timeout(timeout, self.send(request)).await.map_err(|_| TIMED_OUT)??;
+        if let Either::Left(body) = response.body_mut() {
+            body.deadline = Some(deadline);
+        }
+        Ok(response)
+    }
+
     async fn send_to_endpoint(
         &self,
         upstream_request: &UpstreamRequest<'_>,
@@ -124,10 +142,7 @@ impl Upstream {
                 Err(AttemptError::fatal(ErrorResponse::too_large()))
             }
             Some(result) => result,
-            None => Err(AttemptError::fatal(ErrorResponse::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                "the backend did not respond in time",
-            ))),
+            None => Err(AttemptError::fatal(TIMED_OUT)),
         }
     }
 

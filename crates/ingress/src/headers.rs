@@ -7,7 +7,7 @@ use http::header::{
 };
 use http::{Version, request};
 use smol_str::SmolStr;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Hop-by-hop headers: they concern one connection, not the message.
 static HOP_BY_HOP: [HeaderName; 7] = [
@@ -48,6 +48,12 @@ pub(crate) struct ClientInfo {
     pub(crate) connection: ClientConnection,
     /// The namespace that owns the host for which the client got a certificate.
     pub(crate) tls_namespace: Option<SmolStr>,
+    /// The key of the Gateway's listener that has made the TLS handshake.
+    pub(crate) tls_listener: Option<SmolStr>,
+    /// The address to which the client has connected.
+    pub(crate) local: Option<SocketAddr>,
+    /// True on the ports of Ingresses.
+    pub(crate) reaches_ingresses: bool,
     address: HeaderValue,
     port: HeaderValue,
 }
@@ -57,7 +63,15 @@ impl ClientInfo {
         // An address is a valid header value, so the fallback is never used.
         let address = HeaderValue::try_from(connection.client.to_canonical().to_string())
             .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Self { connection, tls_namespace: None, address, port: connection.port.into() }
+        Self {
+            connection,
+            tls_namespace: None,
+            tls_listener: None,
+            local: None,
+            reaches_ingresses: false,
+            address,
+            port: connection.port.into(),
+        }
     }
 }
 

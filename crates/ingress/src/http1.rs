@@ -23,7 +23,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
@@ -83,7 +83,7 @@ impl Http1Pool {
         let is_polled_by_body = !connection.is_idle() && request_body.is_end_stream();
         let pooled = PooledConnection { pool: self.clone(), key, connection: Some(connection) };
         let pooled = is_polled_by_body.then_some(pooled);
-        Ok(response.map(|body| UpstreamBody { body, pooled }))
+        Ok(response.map(|body| UpstreamBody { body, pooled, deadline: None }))
     }
 
     async fn connect(dialer: Dialer<'_>) -> Result<Connection, SendError> {
@@ -293,24 +293,30 @@ pub(crate) struct UpstreamBody {
     body: Incoming,
     /// The connection, if it must be polled for the body to arrive.
     pooled: Option<PooledConnection>,
+    /// Ends the body with an error.
+    pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl From<Incoming> for UpstreamBody {
     fn from(body: Incoming) -> Self {
-        Self { body, pooled: None }
+        Self { body, pooled: None, deadline: None }
     }
 }
 
 impl Body for UpstreamBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let Self { body, pooled } = self.get_mut();
-        match pooled.as_mut().and_then(|pooled| pooled.connection.as_mut()) {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Self { body, pooled, deadline } = self.get_mut();
+        if deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Some(Err("the route's timeout has passed".into())));
+        }
+        let frame = match pooled.as_mut().and_then(|pooled| pooled.connection.as_mut()) {
             Some(connection) => connection.poll_with(cx, |_, cx| Pin::new(body).poll_frame(cx)),
             None => Pin::new(body).poll_frame(cx),
-        }
+        };
+        frame.map_err(Into::into)
     }
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()

@@ -1,4 +1,4 @@
-//! The Ingress proxy on each node: forwards HTTP and HTTPS requests from outside the cluster to Service endpoints.
+//! The Ingress proxy on each node: forwards the traffic of Ingresses and Gateways to Service endpoints.
 //!
 //! This crate does not depend on the store, the container runtime, or how the node gets its credentials.
 //!
@@ -7,10 +7,11 @@
 //!
 //! Invariants:
 //! - Only [`kybern_api::ingress::HostOwners`] decides which namespace owns a host. Requests for that host reach no
-//!   other namespace, and neither do requests on a connection with that host's certificate.
+//!   other namespace, and neither do requests on a connection with that host's certificate. If a route owns the
+//!   host, its Gateway decides which namespaces may share it.
 //! - An invalid Ingress, Secret or Service only affects the requests that depend on it.
-//! - Without an Ingress to serve, no port is open and no endpoints are watched.
-//! - At most one frame of a request's body is in memory.
+//! - Without an Ingress or a Gateway to serve, no port is open and no endpoints are watched.
+//! - At most one frame of a request's body is in memory, unless the request is mirrored.
 
 mod access;
 pub mod backend;
@@ -23,6 +24,7 @@ mod controller;
 mod cors;
 mod external_name;
 mod forward;
+mod gateway;
 mod headers;
 mod http1;
 mod http2;
@@ -40,6 +42,7 @@ mod session;
 mod target;
 pub mod tls;
 mod tunnel;
+mod udp;
 
 pub use controller::{Ingress, Sources};
 pub use external_name::ExternalName;

@@ -2,6 +2,7 @@
 
 use crate::headers::ClientInfo;
 use crate::proxy::{ClientConnection, Proxy, ResponseBody};
+use crate::target::Target;
 use crate::tunnel::ClientStream;
 use crate::{client_address, tunnel};
 use hyper::Request;
@@ -10,6 +11,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kybern_api::ingress::ranges_contain;
+use kybern_gateway::PortProtocol;
 use rustls::ServerConfig;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use std::convert::Infallible;
@@ -60,6 +62,34 @@ pub enum PortRole {
     Http,
     /// The HTTPS port of the Ingresses.
     Https,
+    /// Another TCP port of a Gateway.
+    GatewayTcp,
+    /// A UDP port of a Gateway.
+    GatewayUdp,
+}
+
+impl PortRole {
+    /// Returns the protocol with which Ingresses use the port.
+    pub(crate) fn protocol(self) -> Option<PortProtocol> {
+        match self {
+            Self::Http => Some(PortProtocol::Http),
+            Self::Https => Some(PortProtocol::Tls),
+            Self::GatewayTcp | Self::GatewayUdp => None,
+        }
+    }
+}
+
+/// Binds a socket, even if the node does not have the address. A pool's address can move here at any time.
+pub(crate) fn bind_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), socket_type.nonblocking(), None)?;
+    // For UDP, this option would take the port from another program.
+    socket.set_reuse_address(socket_type == Type::STREAM)?;
+    if !address.ip().is_unspecified() {
+        // Linux accepts this option for IPv6 sockets too.
+        socket.set_freebind_v4(true)?;
+    }
+    socket.bind(&address.into())?;
+    Ok(socket)
 }
 
 /// A bound TCP socket.
@@ -75,9 +105,7 @@ impl Listener {
     /// # Errors
     /// If the port is in use.
     pub fn bind(address: SocketAddr, role: PortRole) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&address.into())?;
+        let socket = bind_socket(address, Type::STREAM)?;
         socket.listen(LISTEN_BACKLOG)?;
         Ok(Self { socket: TcpListener::from_std(socket.into())?, role })
     }
@@ -106,6 +134,12 @@ impl Listener {
         tracker.close();
         tracker.wait().await;
     }
+}
+
+enum TlsHandling {
+    Passthrough(Arc<Target>),
+    /// The decrypted bytes go to the target or, without one, are served as HTTP.
+    Terminate(Arc<ServerConfig>, Option<Arc<Target>>),
 }
 
 #[derive(Clone)]
@@ -158,24 +192,79 @@ impl ConnectionServer {
             client =
                 self.handshake(client_address::read_proxy_header(&mut stream)).await?.unwrap_or(client).to_canonical();
         }
-        let info = ClientInfo::new(ClientConnection { client, port: local.port(), tls: self.role == PortRole::Https });
-        if info.connection.tls {
-            return Box::pin(self.serve_tls(stream, info)).await;
+        let local = SocketAddr::new(local.ip().to_canonical(), local.port());
+        let gateway_protocol = self.proxy.routes().gateways.tcp.get(&local).map(|port| port.protocol);
+        let protocol = gateway_protocol.or(self.role.protocol());
+        let mut info =
+            ClientInfo::new(ClientConnection { client, port: local.port(), tls: protocol == Some(PortProtocol::Tls) });
+        (info.local, info.reaches_ingresses) = (Some(local), self.role.protocol().is_some());
+        match protocol {
+            Some(PortProtocol::Tls) => Box::pin(self.serve_tls(stream, info)).await?,
+            Some(PortProtocol::Http) if gateway_protocol.is_some() && self.is_http2(&stream).await? => {
+                self.serve_http2(stream, info).await
+            }
+            Some(PortProtocol::Http) => self.serve_http1(stream, info).await,
+            _ => self.tunnel(stream, &info, self.gateway_target(&info, "")?, true).await?,
         }
-        self.serve_http1(stream, info).await;
         Ok(())
+    }
+
+    /// Returns true if a plain connection begins with the preface of HTTP/2, as those of gRPC clients do.
+    async fn is_http2(&self, stream: &TcpStream) -> io::Result<bool> {
+        let mut start = [0; 3];
+        tokio::time::timeout(HEADER_TIMEOUT, self.unless_stopped(stream.peek(&mut start))).await??;
+        Ok(start == *b"PRI")
+    }
+
+    /// Returns the target of a TCPRoute or a TLSRoute.
+    fn gateway_target(&self, info: &ClientInfo, server_name: &str) -> io::Result<Arc<Target>> {
+        let table = self.proxy.routes();
+        let rule = table.gateway_port(info, server_name).and_then(|port| port.first_rule(server_name));
+        Ok(rule.ok_or_else(|| io::Error::other("no route matches the connection"))?.next_target().clone())
+    }
+
+    async fn tunnel(
+        &self,
+        stream: impl ClientStream,
+        info: &ClientInfo,
+        target: Arc<Target>,
+        may_encrypt: bool,
+    ) -> io::Result<()> {
+        self.unless_stopped(Box::pin(tunnel::forward(stream, info.connection.client, &target, may_encrypt))).await
+    }
+
+    /// Decides what becomes of a TLS connection, and notes in `info` whose certificate the client gets.
+    fn select_tls(&self, info: &mut ClientInfo, server_name: &str) -> io::Result<TlsHandling> {
+        let table = self.proxy.routes();
+        let port = table.gateway_port(info, server_name);
+        if port.is_none() && info.reaches_ingresses {
+            info.tls_namespace = table.namespace_of(server_name).cloned();
+            return Ok(table
+                .passthrough(server_name)
+                .cloned()
+                .map_or_else(|| TlsHandling::Terminate(self.tls.clone(), None), TlsHandling::Passthrough));
+        }
+        let listener = port
+            .and_then(|port| port.listener(server_name))
+            .ok_or_else(|| io::Error::other("no listener has the server name"))?;
+        info.tls_listener = Some(listener.key.clone());
+        let target = || self.gateway_target(info, server_name);
+        Ok(match &listener.tls {
+            Some(config) => TlsHandling::Terminate(config.clone(), (!listener.is_http).then(target).transpose()?),
+            None => TlsHandling::Passthrough(target()?),
+        })
     }
 
     async fn serve_tls(self, stream: TcpStream, mut info: ClientInfo) -> io::Result<()> {
         let (name, stream) = self.handshake(Box::pin(tunnel::peek_server_name(stream))).await?;
-        let passthrough = self.proxy.routes().passthrough(&name).cloned();
-        if let Some(target) = passthrough {
-            return self
-                .unless_stopped(Box::pin(tunnel::forward(stream, info.connection.client, &target, false)))
-                .await;
+        let (config, target) = match self.select_tls(&mut info, &name)? {
+            TlsHandling::Passthrough(target) => return self.tunnel(stream, &info, target, false).await,
+            TlsHandling::Terminate(config, target) => (config, target),
+        };
+        let stream = self.handshake(Box::pin(TlsAcceptor::from(config).accept(stream))).await?;
+        if let Some(target) = target {
+            return self.tunnel(stream, &info, target, true).await;
         }
-        let stream = self.handshake(Box::pin(TlsAcceptor::from(self.tls.clone()).accept(stream))).await?;
-        info.tls_namespace = self.proxy.routes().namespace_of(&name).cloned();
         match stream.get_ref().1.alpn_protocol() {
             Some(b"h2") => self.serve_http2(stream, info).await,
             _ => self.serve_http1(stream, info).await,

@@ -23,6 +23,19 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&out).into_owned())
 }
 
+/// Returns the rest of a path after the part that normalises to `length` bytes.
+pub(crate) fn after_prefix(path: &str, mut length: usize) -> &str {
+    let (bytes, mut index, mut previous) = (path.as_bytes(), 0, 0);
+    while length > 0 && index < bytes.len() {
+        let escaped_byte = if bytes[index] == b'%' { decode_hex_byte(&bytes[index + 1..]) } else { None };
+        let byte = escaped_byte.unwrap_or(bytes[index]);
+        index += if escaped_byte.is_some() { 3 } else { 1 };
+        length -= usize::from(byte != b'/' || previous != b'/');
+        previous = byte;
+    }
+    path.get(index..).unwrap_or_default()
+}
+
 /// Returns the byte that two hexadecimal digits encode.
 fn decode_hex_byte(text: &[u8]) -> Option<u8> {
     let mut byte = [0];

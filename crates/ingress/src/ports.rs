@@ -1,31 +1,48 @@
 //! Keeps the sockets open that the routing table needs. A port that is in use is never taken; the proxy waits for it.
 
-use crate::listeners::{Listener, PortRole};
+use crate::listeners::{Listener, PortRole, bind_socket};
 use crate::proxy::Proxy;
+use crate::udp;
+use kybern_client::transport::Resource;
+use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::json;
 use rustls::ServerConfig;
+use socket2::Type;
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The delays before another attempt to open a port. The first is short, because the proxy itself may be closing it.
 const MIN_BIND_DELAY: Duration = Duration::from_millis(20);
 const MAX_BIND_DELAY: Duration = Duration::from_secs(5);
+/// A port that stays in use is reported at every so many attempts, about twice an hour, because events expire.
+const ATTEMPTS_PER_EVENT: u32 = 360;
+
+/// Everything that is needed to serve a socket.
+pub(crate) struct PortServer {
+    pub(crate) proxy: Arc<Proxy>,
+    pub(crate) tls: Arc<ServerConfig>,
+    pub(crate) node: String,
+    /// Writes events with the node's identity.
+    pub(crate) writer: Writer,
+}
 
 /// The open sockets.
 pub(crate) struct OpenPorts {
-    proxy: Arc<Proxy>,
-    tls: Arc<ServerConfig>,
+    server: Arc<PortServer>,
     /// Dropping a guard closes the socket.
     open: HashMap<(SocketAddr, PortRole), DropGuard>,
     tasks: JoinSet<()>,
 }
 
 impl OpenPorts {
-    pub(crate) fn new(proxy: Arc<Proxy>, tls: Arc<ServerConfig>) -> Self {
-        Self { proxy, tls, open: HashMap::new(), tasks: JoinSet::new() }
+    pub(crate) fn new(server: PortServer) -> Self {
+        Self { server: Arc::new(server), open: HashMap::new(), tasks: JoinSet::new() }
     }
 
     /// Opens these sockets, and closes all others.
@@ -34,7 +51,7 @@ impl OpenPorts {
         for (address, role) in wanted {
             self.open.entry((address, role)).or_insert_with(|| {
                 let cancel = CancellationToken::new();
-                self.tasks.spawn(listen(address, role, self.proxy.clone(), self.tls.clone(), cancel.clone()));
+                self.tasks.spawn(self.server.clone().listen(address, role, cancel.clone()));
                 cancel.drop_guard()
             });
         }
@@ -58,27 +75,58 @@ async fn join_tasks(tasks: &mut JoinSet<()>) {
     }
 }
 
-async fn listen(
-    address: SocketAddr,
-    role: PortRole,
-    proxy: Arc<Proxy>,
-    tls: Arc<ServerConfig>,
-    cancel: CancellationToken,
-) {
-    let mut delay = MIN_BIND_DELAY;
-    while !cancel.is_cancelled() {
-        match Listener::bind(address, role) {
-            Ok(listener) => {
-                tracing::info!(%address, "serving Ingresses");
-                return listener.serve(proxy, tls, cancel).await;
+impl PortServer {
+    async fn listen(self: Arc<Self>, address: SocketAddr, role: PortRole, cancel: CancellationToken) {
+        let (mut delay, mut attempts) = (MIN_BIND_DELAY, 0_u32);
+        while !cancel.is_cancelled()
+            && let Err(error) = self.serve(address, role, &cancel).await
+        {
+            if delay == MAX_BIND_DELAY {
+                tracing::error!("cannot serve Ingresses or Gateways: cannot listen on {address}: {error}; retrying");
+                if attempts.is_multiple_of(ATTEMPTS_PER_EVENT) {
+                    cancel.run_until_cancelled(self.report(address, role, &error)).await;
+                }
+                attempts += 1;
             }
-            Err(e) if delay == MAX_BIND_DELAY => {
-                tracing::error!("cannot serve Ingresses: cannot listen on {address}: {e}; retrying")
-            }
-            Err(_) => {}
+            cancel.run_until_cancelled(tokio::time::sleep(delay)).await;
+            delay = (delay * 16).min(MAX_BIND_DELAY);
         }
-        cancel.run_until_cancelled(tokio::time::sleep(delay)).await;
-        delay = (delay * 16).min(MAX_BIND_DELAY);
+    }
+
+    async fn serve(&self, address: SocketAddr, role: PortRole, cancel: &CancellationToken) -> io::Result<()> {
+        if role == PortRole::GatewayUdp {
+            let socket = UdpSocket::from_std(bind_socket(address, Type::DGRAM)?.into())?;
+            cancel.run_until_cancelled(udp::serve(socket, address, self.proxy.clone())).await;
+        } else {
+            let listener = Listener::bind(address, role)?;
+            tracing::info!(%address, "the Ingress proxy is listening");
+            listener.serve(self.proxy.clone(), self.tls.clone(), cancel.clone()).await;
+        }
+        Ok(())
+    }
+
+    /// Records an event for each Gateway that needs a socket.
+    async fn report(&self, address: SocketAddr, role: PortRole, error: &io::Error) {
+        let table = self.proxy.routes();
+        let ports = if role == PortRole::GatewayUdp { &table.gateways.udp } else { &table.gateways.tcp };
+        let message =
+            format!("node {} cannot listen on {address}: {error}; free the port, or use another one", self.node);
+        for (own, port) in ports {
+            if own.port() != address.port() || !(address.ip().is_unspecified() || *own == address) {
+                continue;
+            }
+            let event = json!({
+                "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": "gateway-"},
+                "involvedObject": port.gateway, "source": {"component": "ingress-proxy", "host": self.node},
+                "type": "Warning", "reason": "PortUnavailable", "message": message,
+            });
+            let namespace = port.gateway["namespace"].as_str().unwrap_or_default();
+            let path =
+                ObjectPath { resource: &Resource::new("", "v1", "events"), namespace, name: "", subresource: "" };
+            if let Err(e) = self.writer.create(path, &event).await {
+                tracing::debug!("cannot record an event: {e}");
+            }
+        }
     }
 }
 

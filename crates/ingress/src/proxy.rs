@@ -2,6 +2,7 @@
 
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
+use crate::gateway::{NO_ROUTE, filters};
 use crate::headers::{self, ClientInfo};
 use crate::http1::UpstreamBody;
 use crate::metrics::{Metrics, RouteLabels, RouteSeries};
@@ -12,9 +13,9 @@ use crate::tls::Certificates;
 use crate::{canary, client_address, cors, path, rewrite};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use kybern_api::ingress::{PathRegex, ranges_contain};
@@ -78,7 +79,7 @@ pub struct Proxy {
     table: ArcSwap<Table>,
     metrics: Arc<Metrics>,
     certificates: Arc<Certificates>,
-    upstream: Upstream,
+    upstream: Arc<Upstream>,
     /// The HTTPS port to which plain HTTP requests are redirected.
     tls_port: u16,
 }
@@ -91,7 +92,7 @@ impl Proxy {
         metrics: Arc<Metrics>,
         cancel: CancellationToken,
     ) -> Self {
-        Self { table: ArcSwap::default(), metrics, certificates, upstream: Upstream::new(cancel), tls_port }
+        Self { table: ArcSwap::default(), metrics, certificates, upstream: Arc::new(Upstream::new(cancel)), tls_port }
     }
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
@@ -111,6 +112,11 @@ impl Proxy {
             let host = request.headers().get(HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
             (request.method().clone(), request.uri().clone(), host.to_owned())
         });
+        let is_grpc = request.version() == Version::HTTP_2
+            && request
+                .headers()
+                .get(CONTENT_TYPE)
+                .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         let table = self.table.load_full();
         let mut target = None;
         let response =
@@ -124,7 +130,7 @@ impl Proxy {
             let client = client_info.connection.client;
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
-        response
+        if is_grpc { for_grpc_client(response) } else { response }
     }
 
     /// Handles a request and sets `matched_target` to the target of its route, even if the request fails.
@@ -154,7 +160,7 @@ impl Proxy {
         *matched_target = Some(target);
         target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
         self.check_redirects(target, &request)?;
-        let cors = target.settings.cors.as_deref();
+        let cors = target.settings.cors.as_deref().or_else(|| filters::cors(&target.filters));
         // Browsers send no credentials in a preflight request, so it is answered without authentication.
         let mut response = if cors.is_some() && cors::is_preflight(&request.head) {
             let mut response = Response::new(Either::Right(Full::default()));
@@ -170,6 +176,7 @@ impl Proxy {
         if let Some(cors) = cors {
             cors::apply(cors, &request.head, response.headers_mut());
         }
+        filters::apply_to_response(&target.filters, response.headers_mut());
         Ok(response)
     }
 
@@ -178,7 +185,7 @@ impl Proxy {
         &self,
         target: &Target,
         request: &mut ClientRequest<'_>,
-        path: PathAndQuery,
+        mut path: PathAndQuery,
         body: Incoming,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         check_content_length(&request.head.headers, target)?;
@@ -188,22 +195,32 @@ impl Proxy {
         for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
             Box::pin(guard.authenticate(request, &self.upstream)).await?;
         }
+        // As in ingress-nginx, the backend does not get the password.
+        if target.guards.iter().any(|guard| guard.settings.access.basic_auth) {
+            request.head.headers.remove(AUTHORIZATION);
+        }
         if let Some(host) = &target.settings.upstream_host {
             headers::set(&mut request.head.headers, HOST, host)?;
         }
         if let Some(prefix) = &target.settings.forwarded_prefix {
             headers::set(&mut request.head.headers, HeaderName::from_static("x-forwarded-prefix"), prefix)?;
         }
+        let mirrors = filters::apply_to_request(&target.filters, request, &mut path)?;
+        let body = SharedBody::new(body, target.settings.max_body_size);
+        filters::start_mirrors(mirrors, &request.head, &path, &body, &self.upstream);
         let upstream_request = UpstreamRequest {
             target,
             upgrade: protocol.and_then(|_| request.head.extensions.remove()),
             method: &request.head.method,
             headers: &request.head.headers,
             path,
-            body: SharedBody::new(body, target.settings.max_body_size),
+            body,
             is_client_tls: request.client.connection.tls,
         };
-        self.upstream.send(upstream_request).await
+        match target.total_timeout {
+            Some(timeout) => Box::pin(self.upstream.send_within(timeout, upstream_request)).await,
+            None => self.upstream.send(upstream_request).await,
+        }
     }
 
     /// Fails with the redirect that the annotations ask for.
@@ -225,6 +242,14 @@ impl Proxy {
     }
 }
 
+/// Gateway API requires the gRPC status UNAVAILABLE for an invalid backend. Clients derive it from 503, not from 500.
+fn for_grpc_client(mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    if response.status() == StatusCode::INTERNAL_SERVER_ERROR && matches!(response.body(), Either::Right(_)) {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    }
+    response
+}
+
 /// Browsers reuse a connection for all hosts that its certificate covers. After this response they open a new one.
 pub(crate) const MISDIRECTED: ErrorResponse =
     ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
@@ -236,6 +261,12 @@ fn route<'a>(
     peer: &ClientInfo,
     decoded_path: &str,
 ) -> Result<(&'a Target, Option<&'a PathRegex>), ErrorResponse> {
+    match table.gateway_port(peer, &request.host) {
+        Some(port) => return Ok((port.route(request, decoded_path, peer.tls_listener.as_ref())?, None)),
+        None if !peer.reaches_ingresses => return Err(NO_ROUTE),
+        None if peer.tls_listener.is_some() => return Err(MISDIRECTED),
+        None => {}
+    }
     if let Some(host) = table.www_redirect(&request.host) {
         let port = request.authority().rfind(':').map_or("", |index| &request.authority()[index..]);
         return Err(ErrorResponse::redirect(
@@ -257,7 +288,7 @@ fn route<'a>(
     }
 }
 
-fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
+pub(crate) fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
     match path::is_ambiguous(decoded_path) {
         true => Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous")),
         false => Ok(()),

@@ -7,6 +7,7 @@ use crate::access::{Guard, Passwords, RateLimiter};
 use crate::backend::{self, Backend, Backends, EndpointFilter, Endpoints, PortKey, Protocol};
 use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS};
 use crate::external_name::ExternalName;
+use crate::gateway::GatewayCaches;
 use crate::proxy::ErrorResponse;
 use crate::secrets::ObjectWatches;
 use crate::target::Target;
@@ -19,6 +20,7 @@ use rustls::RootCertStore;
 use rustls::sign::CertifiedKey;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -38,16 +40,22 @@ impl<K, V> Default for WeakCache<K, V> {
 
 impl<K: Eq + Hash, V> WeakCache<K, V> {
     pub(crate) fn get_or_create(&mut self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let Ok(value) = self.get_or_try_create(key, || Ok::<_, Infallible>(create()));
+        value
+    }
+
+    pub(crate) fn get_or_try_create<E>(&mut self, key: K, create: impl FnOnce() -> Result<V, E>) -> Result<Arc<V>, E> {
         if self.0.len() == self.0.capacity() {
             self.0.retain(|_, value| value.strong_count() > 0);
             self.0.reserve(self.0.len());
         }
         let entry = self.0.entry(key).or_default();
-        entry.upgrade().unwrap_or_else(|| {
-            let value = Arc::new(create());
-            *entry = Arc::downgrade(&value);
-            value
-        })
+        if let Some(value) = entry.upgrade() {
+            return Ok(value);
+        }
+        let value = Arc::new(create()?);
+        *entry = Arc::downgrade(&value);
+        Ok(value)
     }
 }
 
@@ -75,9 +83,11 @@ pub(crate) struct Resolver {
     pub(crate) services: Arc<Informer>,
     pub(crate) slices: Arc<Informer>,
     pub(crate) secrets: ObjectWatches,
+    pub(crate) config_maps: ObjectWatches,
     pub(crate) policy: Arc<ProxyPolicy>,
     pub(crate) endpoint_filter: EndpointFilter,
     pub(crate) caches: Caches,
+    pub(crate) gateway: GatewayCaches,
 }
 
 impl Resolver {
@@ -185,6 +195,7 @@ impl Resolver {
     pub(crate) fn remove_unused(&mut self) {
         self.caches.backends.remove_unused();
         self.secrets.remove_unused();
+        self.config_maps.remove_unused();
     }
 
     pub(crate) fn update_endpoints(&self, service: &NamespacedName) {
@@ -202,7 +213,8 @@ impl Resolver {
             Ok(endpoints) => backend.set_endpoints(endpoints),
             // Keep the previous endpoints, which may still work.
             Err(e) => {
-                tracing::warn!(service = %service.object.metadata.key(), "cannot decode the Service or its endpoints: {e}")
+                let service = service.object.metadata.key();
+                tracing::warn!(service, "cannot decode the Service or its endpoints: {e}")
             }
         }
     }

@@ -7,6 +7,8 @@
 
 use crate::canary::CanaryTarget;
 use crate::certificate_sources::CertificateSources;
+use crate::gateway::{GatewayPort, GatewayTable};
+use crate::headers::ClientInfo;
 use crate::metrics;
 use crate::path::normalize;
 use crate::target::{Sampler, Target};
@@ -22,7 +24,7 @@ use std::sync::Arc;
 
 /// Maximum total [cost](PathRegex::cost) of the regular expressions for one request. It allows a path of 8 KiB on a
 /// host with a hundred usual expressions.
-const MAX_REGEX_COST: usize = 20_000_000;
+pub(crate) const MAX_REGEX_COST: usize = 20_000_000;
 
 /// One path rule for a host.
 #[derive(Debug)]
@@ -34,9 +36,9 @@ struct Route {
     target: Option<Arc<Target>>,
 }
 
-/// A test for a decoded request path.
+/// A test for a decoded request path. Routes use it for headers and query parameters too.
 #[derive(Debug)]
-enum PathMatcher {
+pub(crate) enum PathMatcher {
     Exact(String),
     /// Matches whole segments. The path has no trailing slash.
     Prefix(String),
@@ -81,6 +83,7 @@ pub struct Table {
     catch_all: HostRoutes,
     default_target: Option<Arc<Target>>,
     regexes: Regexes,
+    pub(crate) gateways: GatewayTable,
     pub(crate) policy: Arc<ProxyPolicy>,
     /// Each owned host with the Secrets that may contain its certificate, in order of preference.
     pub tls_secrets: Vec<(SmolStr, Vec<NamespacedName>)>,
@@ -163,7 +166,7 @@ impl Table {
                 {
                     let labels = [canary.key().into(), target.route.host.clone(), target.route.path.clone()];
                     let mut alternative = labelled(target_for(main, service), canary, service, labels);
-                    // Canaries often repeat the annotations of their Ingress, and a request can be authenticated only once.
+                    // Canaries often repeat the access rules of their Ingress, which are checked only once.
                     if canary.settings.denies_all || canary.settings.access != main.settings.access {
                         alternative.guards.extend(target_for(canary, service).guards);
                     }
@@ -184,6 +187,18 @@ impl Table {
         let settings = canary.settings.clone();
         let header_pattern = settings.canary.header_pattern.as_deref().and_then(|text| self.regexes.get(text)?.clone());
         _ = main.canary.set(Box::new(CanaryTarget { target, settings, header_pattern, sampler: Sampler::default() }));
+    }
+
+    /// Returns the Gateway's port that serves a host on a connection. On a port that Ingresses share, the host's owner
+    /// decides, and a host without an owner goes to the Gateway if that has a route for it.
+    pub(crate) fn gateway_port(&self, peer: &ClientInfo, host: &str) -> Option<&GatewayPort> {
+        let port = self.gateways.tcp.get(&peer.local?)?;
+        let is_for_gateway = !port.is_shared
+            || match self.owners.owner_of(host) {
+                Some(owner) => !owner.is_ingress(),
+                None => self.is_empty() || port.first_rule(host).is_some(),
+            };
+        is_for_gateway.then_some(port)
     }
 
     /// Returns the rules that name a host, or a wildcard of its owner.
@@ -241,9 +256,10 @@ impl Table {
         targets
             .chain(&self.default_target)
             .flat_map(|t| t.canary.get().map(|c| &c.target.route).into_iter().chain([&t.route]))
+            .chain(self.gateways.route_labels())
     }
 
-    /// Returns true if there are no routes.
+    /// Returns true if no Ingress has a route.
     pub fn is_empty(&self) -> bool {
         self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default_target.is_none()
     }
@@ -272,7 +288,7 @@ impl PathMatcher {
         }
     }
 
-    fn matches(&self, path: &str) -> bool {
+    pub(crate) fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(exact) => path == exact,
             Self::Prefix(prefix) => {

@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub(crate) struct ObjectWatches {
     resource: Resource,
     transport: Arc<dyn Transport>,
-    provider: Arc<CryptoProvider>,
+    pub(crate) provider: Arc<CryptoProvider>,
     cancel: CancellationToken,
     entries: HashMap<NamespacedName, ObjectWatch>,
     changed: Arc<Notify>,

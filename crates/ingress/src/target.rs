@@ -4,12 +4,14 @@ use crate::access::Guard;
 use crate::backend::Backend;
 use crate::backend_tls::BackendTls;
 use crate::canary::CanaryTarget;
+use crate::gateway::filters::Filter;
 use crate::metrics::{RouteLabels, RouteSeries};
 use crate::proxy::ErrorResponse;
 use kybern_api::ingress::{Backend as ServiceRef, Settings};
 use smol_str::SmolStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// The destination of a route and its settings.
 #[derive(Debug, Default)]
@@ -32,13 +34,29 @@ pub struct Target {
     pub(crate) tls: Option<Arc<BackendTls>>,
     /// The response that requests get instead of being forwarded.
     pub(crate) failure: Option<ErrorResponse>,
+    pub(crate) filters: Vec<Filter>,
+    /// The time within which the whole response must arrive.
+    pub(crate) total_timeout: Option<Duration>,
     pub(crate) canary: OnceLock<Box<CanaryTarget>>,
 }
 
 impl Target {
     /// Creates a target without access rules.
     pub fn new(backend: Arc<Backend>, settings: Arc<Settings>) -> Self {
-        Self { backend, settings, ..Self::default() }
+        Self {
+            backend,
+            settings,
+            route: RouteLabels::default(),
+            series: RouteSeries::default(),
+            namespace: SmolStr::default(),
+            service: None,
+            guards: Vec::new(),
+            tls: None,
+            failure: None,
+            filters: Vec::new(),
+            total_timeout: None,
+            canary: OnceLock::new(),
+        }
     }
 }
 

@@ -67,18 +67,17 @@ impl Passwords {
     }
 }
 
-/// Checks a request's credentials. As in ingress-nginx, the backend does not get them.
+/// Checks a request's credentials.
 pub(super) async fn authenticate(
     passwords: Option<&Arc<Passwords>>,
     realm: &str,
-    headers: &mut HeaderMap,
+    headers: &HeaderMap,
 ) -> Result<(), ErrorResponse> {
     let unavailable = |text| ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, text);
     let passwords = passwords.ok_or_else(|| unavailable("the Secret with the passwords is missing"))?;
     if let Some((user, password)) = credentials(headers) {
         let result = tokio::time::timeout(HASH_TIMEOUT, passwords.is_correct(user, password)).await;
         if result.map_err(|_| unavailable("too many passwords are being checked"))? {
-            headers.remove(AUTHORIZATION);
             return Ok(());
         }
     }

@@ -64,7 +64,7 @@ impl Guard {
             return Ok(());
         }
         if rules.basic_auth {
-            match basic::authenticate(self.passwords.as_ref(), &rules.auth_realm, &mut request.head.headers).await {
+            match basic::authenticate(self.passwords.as_ref(), &rules.auth_realm, &request.head.headers).await {
                 Ok(()) if !rules.satisfy_any => {}
                 Err(_) if rules.satisfy_any && rules.auth_url.is_some() => {}
                 result => return result,

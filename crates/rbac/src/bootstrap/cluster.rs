@@ -178,7 +178,19 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
         &[("certificates.k8s.io", "signers=kubernetes.io/legacy-unknown", "approve")],
     ),
     // For the Ingress proxy that runs on the nodes.
-    ("kybern:ingress", &[("networking.k8s.io", "ingresses ingressclasses", READ)]),
+    (
+        "kybern:ingress",
+        &[
+            ("networking.k8s.io", "ingresses ingressclasses", READ),
+            ("core", "namespaces", READ),
+            (
+                "gateway.networking.k8s.io",
+                "backendtlspolicies gatewayclasses gateways grpcroutes httproutes listenersets referencegrants \
+                tcproutes tlsroutes udproutes",
+                READ,
+            ),
+        ],
+    ),
     // The console's overview, which contains only what its user may read.
     ("kybern:overview", &[(NON_RESOURCE_URLS, "/kybern/v1/overview", "post")]),
     // Allows a joining server to fetch the cluster's keys.

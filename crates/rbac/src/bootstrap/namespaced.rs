@@ -15,6 +15,7 @@ const ROLES: &[(&str, &str, &[CompactRule])] = &[
         "kybern:ingress",
         &[
             ("core", "configmaps=kybern-ingress-hosts", "get list watch"),
+            ("core", "configmaps=kybern-gateway-hosts", "get list watch"),
             ("core", "configmaps=kybern-ingress", "get list watch"),
         ],
     ),

@@ -16,7 +16,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::{CommonState, RootCertStore, ServerConfig};
 use std::sync::{Arc, LazyLock};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
@@ -32,6 +32,9 @@ static ACCEPTOR: LazyLock<TlsAcceptor> = LazyLock::new(|| {
     config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
     Arc::new(config).into()
 });
+
+/// The facts of all requests that the backends have received.
+pub type RequestLog = Arc<parking_lot::Mutex<Vec<Vec<String>>>>;
 
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -75,18 +78,22 @@ pub fn header_facts(direction: char, headers: &HeaderMap) -> Vec<String> {
 }
 
 /// Starts a backend, and returns its port.
-pub async fn start_tcp(name: &'static str) -> u16 {
+pub async fn start_tcp(name: &'static str, log: RequestLog) -> u16 {
     let listener = TcpListener::bind(LOOPBACK).await.expect("bind");
     let port = listener.local_addr().expect("an address").port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(name, stream));
+            tokio::spawn(serve(name, stream, log.clone()));
         }
     });
     port
 }
 
-async fn serve(name: &'static str, stream: TcpStream) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+async fn serve(
+    name: &'static str,
+    stream: TcpStream,
+    log: RequestLog,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     const TLS_HANDSHAKE: u8 = 22;
     let (mut facts, mut first) = (vec![format!("to {name}")], [0]);
     stream.set_nodelay(true)?;
@@ -99,7 +106,7 @@ async fn serve(name: &'static str, stream: TcpStream) -> Result<(), Box<dyn std:
     } else {
         Either::Left(stream)
     };
-    let service = service_fn(move |request| respond(name, facts.clone(), request));
+    let service = service_fn(move |request| respond(name, facts.clone(), request, log.clone()));
     auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await
 }
 
@@ -108,6 +115,7 @@ async fn respond(
     name: &'static str,
     mut facts: Vec<String>,
     request: Request<Incoming>,
+    log: RequestLog,
 ) -> hyper::Result<Response<Full<Bytes>>> {
     let (head, body) = request.into_parts();
     let body = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
@@ -119,6 +127,7 @@ async fn respond(
     let path = head.uri.path_and_query().expect("a path");
     facts.extend([format!("path {path}"), format!("{:?}", head.version), format!("body {body}")]);
     facts.extend(header_facts('>', &head.headers));
+    log.lock().push(facts.clone());
     let mut response = Response::builder().status(status).header("x-from", name).header("x-extra", "1");
     if name == "auth" {
         let [method, url] = ["x-original-method", "x-original-url"].map(|name| header(name).unwrap_or_default());
@@ -126,4 +135,16 @@ async fn respond(
         response = response.header("set-cookie", "session=1").header("location", "/elsewhere");
     }
     Ok(response.body(facts.join("\n").into()).expect("a response"))
+}
+
+/// Starts a backend that answers each datagram with its name, and returns its port.
+pub async fn start_udp(name: &'static str) -> u16 {
+    let socket = UdpSocket::bind(LOOPBACK).await.expect("bind");
+    let port = socket.local_addr().expect("an address").port();
+    tokio::spawn(async move {
+        while let Ok((_, client)) = socket.recv_from(&mut [0; 16]).await {
+            _ = socket.send_to(format!("to {name}").as_bytes(), client).await;
+        }
+    });
+    port
 }

@@ -12,8 +12,9 @@ use kybern_client::http::insecure_tls_config;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
@@ -22,7 +23,9 @@ use tokio_util::either::Either;
 ///
 /// An option is a header, `@from ADDRESS`, `@sni NAME`, `@cert trusted`, `@cert untrusted`, `@h2`, `@body TEXT`,
 /// `@cookie` to return the last cookie, or `@line TEXT` or `@hex BYTES` to send something before the request.
+/// `@pool` uses the pool's address. The method `UDP` sends a datagram, and `@wait MILLISECONDS` limits the wait.
 pub async fn observe(cluster: &mut Cluster, step: &str) -> Vec<String> {
+    cluster.assign_addresses().await;
     cluster.wait_for_proxy().await;
     exchange(cluster, step).await.unwrap_or_else(|error| vec!["closed".into(), error.to_string()])
 }
@@ -32,8 +35,20 @@ async fn exchange(cluster: &mut Cluster, step: &str) -> Result<Vec<String>, Box<
     let (method, url) = parts.next().expect("a request");
     let (url, options): (Uri, HashMap<_, _>) = (url.parse().expect("a URL"), parts.clone().collect());
     let (is_tls, is_h2) = (url.scheme_str() == Some("https"), options.contains_key("@h2"));
-    let address = SocketAddr::from((cluster.ip, url.port_u16().unwrap_or(if is_tls { HTTPS_PORT } else { HTTP_PORT })));
+    let ip = if options.contains_key("@pool") { cluster.pool_ip } else { cluster.ip };
+    let address = SocketAddr::from((ip, url.port_u16().unwrap_or(if is_tls { HTTPS_PORT } else { HTTP_PORT })));
     let source = SocketAddr::new(options.get("@from").unwrap_or(&"127.0.0.1").parse().expect("an address"), 0);
+    if method == "UDP" {
+        let (socket, mut reply) = (UdpSocket::bind(source).await?, Vec::with_capacity(16));
+        socket.connect(address).await?;
+        socket.send(b"hello").await?;
+        let wait = options
+            .get("@wait")
+            .map_or(super::STEP_TIMEOUT, |text| Duration::from_millis(text.parse().expect("a number")));
+        tokio::time::timeout(wait, socket.recv_buf(&mut reply)).await??;
+        cluster.udp_clients.push(socket);
+        return Ok(vec![String::from_utf8(reply)?]);
+    }
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(source).expect("bind");
     let mut stream = socket.connect(address).await?;

@@ -20,14 +20,22 @@ pub struct Cluster {
     pub api: MemoryApi,
     /// The node's address.
     pub ip: Ipv4Addr,
+    /// An address from a pool.
+    pub pool_ip: Ipv4Addr,
+    pub requests: backends::RequestLog,
     pub variables: Vec<(String, String)>,
     /// The last cookie that the client has received.
     pub cookie: String,
+    /// Kept open, so that each datagram has a new port and begins a new flow.
+    pub udp_clients: Vec<tokio::net::UdpSocket>,
     writer: Writer,
     _guard: DropGuard,
 }
 
 pub fn resource(kind: &str) -> Resource {
+    if let Some(kind) = kybern_gateway::objects::KINDS.iter().find(|own| own.name == kind) {
+        return kind.resource();
+    }
     let plural = kind.to_lowercase() + if kind.ends_with('s') { "es" } else { "s" };
     crate::controller::resource(&plural)
 }
@@ -46,18 +54,38 @@ impl Cluster {
         let (writer, _guard) = start_proxy(Arc::new(api.clone()), config, IpAddr::is_loopback);
         let variables =
             [("%ca%", &CA), ("%other-ca%", &OTHER_CA)].map(|(name, ca)| (name.to_owned(), json!(ca.pem()).to_string()));
-        let mut cluster = Self { api, ip, variables: variables.into(), cookie: String::new(), writer, _guard };
+        let mut cluster = Self {
+            api,
+            ip,
+            pool_ip: unique_address(),
+            requests: Arc::default(),
+            udp_clients: Vec::new(),
+            variables: variables.into(),
+            cookie: String::new(),
+            writer,
+            _guard,
+        };
         cluster.apply("Node", "/n1", json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}})).await;
         cluster.apply("IngressClass", "/kybern", json!({"spec": {"controller": "kybern.io/ingress"}})).await;
+        cluster.variables.push(("%pool%".into(), cluster.pool_ip.to_string()));
+        cluster.apply("GatewayClass", "/kybern", json!({"spec": {"controllerName": "kybern.io/gateway"}})).await;
         for name in ["a", "b", "c", "auth"] {
-            let tcp = backends::start_tcp(name).await;
+            let tcp = backends::start_tcp(name, cluster.requests.clone()).await;
+            let udp = backends::start_udp(name).await;
             cluster.variables.push((format!("%port-{name}%"), tcp.to_string()));
-            let ports = |[http, h2c]: [u16; 2]| json!([{"name": "http", "port": http}, {"name": "h2c", "port": h2c, "appProtocol": "kubernetes.io/h2c"}]);
+            let ports = |[http, h2c, udp]: [u16; 3]| {
+                json!([
+                    {"name": "http", "port": http},
+                    {"name": "h2c", "port": h2c, "appProtocol": "kubernetes.io/h2c"},
+                    {"name": "udp", "port": udp, "protocol": "UDP"},
+                ])
+            };
             for key in [format!("ns/{name}"), format!("other/{name}")] {
-                cluster.apply("Service", &key, json!({"spec": {"ports": ports([80, 81])}})).await;
+                cluster.apply("Service", &key, json!({"spec": {"ports": ports([80, 81, 80])}})).await;
                 let (labels, endpoints) =
                     (json!({"kubernetes.io/service-name": name}), json!([{"addresses": ["127.0.0.1"]}]));
-                let slice = json!({"metadata": {"labels": labels}, "endpoints": endpoints, "ports": ports([tcp, tcp])});
+                let slice =
+                    json!({"metadata": {"labels": labels}, "endpoints": endpoints, "ports": ports([tcp, tcp, udp])});
                 cluster.apply("EndpointSlice", &key, slice).await;
             }
         }
@@ -85,6 +113,21 @@ impl Cluster {
             object["metadata"]["creationTimestamp"] = format!("{}-01-01T00:00:00Z", 2030 + self.api.writes()).into();
             self.writer.create(ObjectPath { name: "", ..path }, &object).await.expect("create");
         }
+    }
+
+    /// Applies patches in turn until the test ends.
+    pub fn alternate(&self, kind: &str, key_and_patches: &str) {
+        let (key, patches) = key_and_patches.split_once(' ').expect("patches");
+        let patches: Vec<Value> = serde_saphyr::from_str(patches).expect("a list");
+        let (writer, resource, key) = (self.writer.clone(), resource(kind), key.to_owned());
+        tokio::spawn(async move {
+            let (namespace, name) = key.split_once('/').expect("a key");
+            for patch in patches.iter().cycle() {
+                let path = ObjectPath { resource: &resource, namespace, name, subresource: "" };
+                writer.patch(path, MERGE_PATCH, patch).await.expect("patch");
+                tokio::time::sleep(super::POLL_INTERVAL * 4).await;
+            }
+        });
     }
 
     pub async fn delete(&self, kind: &str, key: &str) {

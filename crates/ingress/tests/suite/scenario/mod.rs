@@ -6,10 +6,14 @@
 //! | Step | Effect |
 //! |---|---|
 //! | `Kind NAMESPACE/NAME {YAML}` | creates or patches an object |
+//! | `alternate Kind NAMESPACE/NAME [YAML, YAML]` | keeps applying these patches in the background |
 //! | `delete Kind NAMESPACE/NAME` | deletes it |
 //! | `certificate NAMESPACE/NAME HOST` | writes a TLS Secret |
 //! | `let NAME TEXT` | replaces `%NAME%` in later steps |
 //! | `METHOD URL \| OPTION => FACT \| FACT` | sends a [request](client::observe), and checks the result |
+//! | `status Kind NAMESPACE/NAME => FACT` | checks the status of an object of Gateway API |
+//! | `received BACKEND COUNT => FACT` | waits for that many requests to a mirror, and checks the last one |
+//! | `occupy PORT => FACT` | listens on a port of the node, and checks the event about it |
 //! | `split METHOD URL => a 70 \| b 30` | checks the shares of 100 requests, rounded to tens |
 //!
 //! `!FACT` means that no fact begins with this text, and `FACT...` that one does.
@@ -17,6 +21,7 @@
 mod backends;
 mod client;
 mod cluster;
+mod gateways;
 
 use cluster::Cluster;
 use std::collections::BTreeMap;
@@ -24,14 +29,37 @@ use std::time::Duration;
 
 /// Only ends a step that hangs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 async fn run_step(cluster: &mut Cluster, step: &str) -> Vec<String> {
     let (verb, rest) = step.split_once(' ').expect("a step");
     let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
     match verb {
         "let" => cluster.variables.push((format!("%{first}%"), second.into())),
+        "alternate" => cluster.alternate(first, second),
         "delete" => cluster.delete(first, second).await,
         "certificate" => cluster.apply("Secret", first, backends::CA.secret(second)).await,
+        "status" => return cluster.status_facts(first, second).await,
+        "received" => loop {
+            let requests = Vec::from_iter(
+                cluster.requests.lock().iter().filter(|facts| facts[0] == format!("to {first}")).cloned(),
+            );
+            if requests.len() >= second.parse::<usize>().expect("a count") {
+                return [&requests[requests.len() - 1][..], &[format!("about {}", (requests.len() + 5) / 10 * 10)]]
+                    .concat();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        },
+        "occupy" => {
+            let _socket = std::net::TcpListener::bind(format!("{}:{first}", cluster.ip)).expect("bind");
+            cluster.assign_addresses().await;
+            loop {
+                if let Some(event) = cluster.api.trees(&cluster::resource("Event")).first() {
+                    return vec![format!("{} {}", event["reason"], event["involvedObject"]["name"])];
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
         "split" => {
             let mut counts = BTreeMap::<String, u32>::new();
             for _ in 0..100 {
@@ -85,4 +113,34 @@ async fn ingress_access() {
 #[tokio::test]
 async fn ingress_traffic() {
     run_file("ingress-traffic").await;
+}
+
+#[tokio::test]
+async fn gateway_listeners() {
+    run_file("gateway-listeners").await;
+}
+
+#[tokio::test]
+async fn gateway_routes() {
+    run_file("gateway-routes").await;
+}
+
+#[tokio::test]
+async fn gateway_filters() {
+    run_file("gateway-filters").await;
+}
+
+#[tokio::test]
+async fn gateway_tls() {
+    run_file("gateway-tls").await;
+}
+
+#[tokio::test]
+async fn gateway_streams() {
+    run_file("gateway-streams").await;
+}
+
+#[tokio::test]
+async fn gateway_isolation() {
+    run_file("gateway-isolation").await;
 }

@@ -1,0 +1,65 @@
+//! The informers for Gateway API. They run only while a Gateway has a Service, so other clusters do not pay for them.
+
+use crate::controller::notify_on_change;
+use kybern_api::error::Reason;
+use kybern_client::informer::Informer;
+use kybern_client::store::Store;
+use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_gateway::objects::{KINDS, affects_routing};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Interval at which a kind that has not been listed yet is checked for existence.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct GatewayWatches {
+    kinds: Vec<Arc<Informer>>,
+    pub(super) namespaces: Arc<Informer>,
+    is_synced: Arc<AtomicBool>,
+    _guard: DropGuard,
+}
+
+impl GatewayWatches {
+    pub(crate) fn start(client: Arc<dyn Transport>, changed: Arc<Notify>) -> Self {
+        let cancel = CancellationToken::new();
+        let start = |resource, extract| {
+            let informer = Informer::start(client.clone(), resource, Selection::default(), extract, cancel.clone());
+            notify_on_change(&informer, &changed, affects_routing);
+            informer
+        };
+        let kinds = Vec::from_iter(KINDS.iter().map(|kind| start(kind.resource(), Some(kind.extract_fn()))));
+        let namespaces = start(Resource::new("", "v1", "namespaces"), None);
+        let is_synced = Arc::new(AtomicBool::new(false));
+        let (all, flag) = (Vec::from_iter(kinds.iter().chain([&namespaces]).cloned()), is_synced.clone());
+        tokio::spawn(cancel.clone().run_until_cancelled_owned(async move {
+            for informer in all {
+                wait_until_synced_or_absent(&informer, &*client).await;
+            }
+            flag.store(true, Ordering::Release);
+            changed.notify_one();
+        }));
+        Self { kinds, namespaces, is_synced, _guard: cancel.drop_guard() }
+    }
+
+    /// Returns all objects, or none until all kinds have been listed. A route must not serve without its policy.
+    pub(super) fn stores(&self) -> Vec<Store> {
+        if self.is_synced.load(Ordering::Acquire) {
+            self.kinds.iter().map(|informer| informer.store()).collect()
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+/// A user's own definitions may lack some kinds or versions.
+async fn wait_until_synced_or_absent(informer: &Informer, client: &dyn Transport) {
+    let nothing = Selection { fields: "metadata.name=-".into(), ..Selection::default() };
+    while tokio::time::timeout(PROBE_INTERVAL, informer.wait_for_sync()).await.is_err() {
+        if client.list(informer.resource(), &nothing).await.is_err_and(|status| status.reason == Reason::NotFound) {
+            return;
+        }
+    }
+}
