@@ -10,6 +10,8 @@ use std::path::Path;
 pub enum Component {
     /// The Ingress proxy.
     Ingress,
+    /// Gateway API: its definitions and its controller.
+    Gateway,
     /// Pulling image layers from other nodes.
     ImageSharing,
     /// Addresses for Services of type LoadBalancer.
@@ -23,8 +25,9 @@ pub enum Component {
 }
 
 /// The components by name.
-const COMPONENTS_BY_NAME: [(&str, Component); 7] = [
+const COMPONENTS_BY_NAME: [(&str, Component); 8] = [
     ("ingress", Component::Ingress),
+    ("gateway", Component::Gateway),
     ("image-sharing", Component::ImageSharing),
     ("servicelb", Component::ServiceLb),
     ("local-storage", Component::LocalStorage),

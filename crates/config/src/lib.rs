@@ -408,6 +408,10 @@ fn parse_file_mode(text: String) -> Result<u32> {
 fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
     let mut disabled_components = parse_components(names)?;
     disabled_components.extend(skipped_components(&kybern_manifests::directory(data_dir)));
+    // Gateways need the Ingress proxy, and addresses that the nodes hold.
+    if [Component::Ingress, Component::ServiceLb].iter().any(|needed| disabled_components.contains(needed)) {
+        disabled_components.push(Component::Gateway);
+    }
     Ok(disabled_components)
 }
 

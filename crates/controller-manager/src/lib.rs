@@ -29,7 +29,7 @@ mod scale;
 #[cfg(test)]
 mod cases;
 
-pub use controllers::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
+pub use controllers::{AUTOSCALER, CLUSTER_DNS, GATEWAYS, LOAD_BALANCERS};
 use controllers::{Autoscaler, Settings, all_definitions, base_definitions, kind_dependent_definitions};
 pub use extracts::extract_fns;
 use kinds::ServedKinds;

@@ -9,7 +9,8 @@ use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::Authority;
 use kybern_controller_manager::metrics::MetricsApi;
 use kybern_controller_manager::{
-    AUTOSCALER, CLUSTER_DNS, CertificateSigner, Config, LOAD_BALANCERS, ServiceAccountTokenRequest, definitions,
+    AUTOSCALER, CLUSTER_DNS, CertificateSigner, Config, GATEWAYS, LOAD_BALANCERS, ServiceAccountTokenRequest,
+    definitions,
 };
 use kybern_reconcile::metrics::ControllerMetrics;
 use kybern_reconcile::runtime::TransportFactory;
@@ -18,7 +19,7 @@ use tokio::sync::watch;
 
 const VARIABLE: &str = "KYBERN_ENVTEST_CONTROLLERS";
 /// The controllers that kube-controller-manager does not have. They never run.
-pub(crate) const NOT_IN_KUBERNETES: [&str; 2] = [CLUSTER_DNS, LOAD_BALANCERS];
+pub(crate) const NOT_IN_KUBERNETES: [&str; 3] = [CLUSTER_DNS, GATEWAYS, LOAD_BALANCERS];
 /// The controllers whose work kube-apiserver does itself. They always run.
 const API_SERVER_CONTROLLERS: [&str; 3] = ["crd-naming-controller", "crd-finalizer", "flow-schema-controller"];
 /// The controllers that complete deletions. A claim's finalizer would block the deletion of its namespace.

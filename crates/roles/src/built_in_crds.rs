@@ -23,7 +23,11 @@ struct BuiltInCrds {
     definitions: fn() -> Vec<Value>,
 }
 
-const BUILT_IN_CRDS: &[BuiltInCrds] = &[];
+const BUILT_IN_CRDS: &[BuiltInCrds] = &[BuiltInCrds {
+    component: Component::Gateway,
+    edition: kybern_gateway::definitions::EDITION,
+    definitions: kybern_gateway::definitions::all,
+}];
 
 pub(super) const FIELD_MANAGER: &str = "kybern-built-in-crds";
 /// Marks a definition that Kybern wrote. The value is `EDITION/GENERATION`, with the `metadata.generation` after that

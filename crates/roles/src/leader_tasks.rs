@@ -18,7 +18,7 @@ use kybern_authn::token_hash::TokenHasher;
 use kybern_client::write::Writer;
 use kybern_config::Component;
 use kybern_controller_manager::metrics::MetricsApi;
-use kybern_controller_manager::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
+use kybern_controller_manager::{AUTOSCALER, CLUSTER_DNS, GATEWAYS, LOAD_BALANCERS};
 use kybern_raftstore::MemberInfo;
 use kybern_raftstore::store::{Leadership, Store};
 use kybern_reconcile::metrics::ControllerMetrics;
@@ -263,7 +263,8 @@ async fn publish_peer_ports(mut members: watch::Receiver<Arc<Vec<MemberInfo>>>, 
 
 /// Returns the names of the controllers that belong to disabled components.
 fn disabled_controllers(disabled: &[Component]) -> Vec<&'static str> {
-    let controllers = [(Component::ServiceLb, LOAD_BALANCERS), (Component::ClusterDns, CLUSTER_DNS)];
+    let controllers =
+        [(Component::ServiceLb, LOAD_BALANCERS), (Component::ClusterDns, CLUSTER_DNS), (Component::Gateway, GATEWAYS)];
     controllers.into_iter().filter(|(component, _)| disabled.contains(component)).map(|(_, name)| name).collect()
 }
 

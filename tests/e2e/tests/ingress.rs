@@ -298,3 +298,43 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
         assert!(load_page(node, &two, &[&old_key_hash]).is_err(), "the old certificate is no longer used");
     }
 }
+
+#[test]
+fn a_gateway_shares_the_port_of_ingresses_on_every_node() {
+    let (ns, dir) = (Namespace::new("gateway"), TempDir::new("gateway"));
+    deploy_service(&ns, "web");
+    let [old_host, host] = ["old", "new"].map(|label| format!("{label}.{}.test", ns.name()));
+    let certificate = create_certificate(&ns, &dir, "gateway", &host);
+    ns.apply(&ingress("old", &old_host, "web", ""));
+    ns.apply(&format!(r#"
+apiVersion: v1
+kind: Secret
+metadata: {{ name: users }}
+stringData: {{ auth: "user:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=" }}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{ name: public }}
+spec:
+  gatewayClassName: kybern
+  listeners:
+  - {{ name: http, protocol: HTTP, port: 80 }}
+  - {{ name: https, protocol: HTTPS, port: 443, tls: {{ certificateRefs: [{{ name: cert }}] }} }}
+  - {{ name: ssh, protocol: TCP, port: 22 }}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {{ name: web, annotations: {{ kybern.io/auth-type: basic, kybern.io/auth-secret: users }} }}
+spec: {{ parentRefs: [{{ name: public }}], hostnames: [{host}], rules: [{{ backendRefs: [{{ name: web, port: 80 }}] }}] }}
+"#));
+    ns.run(&["wait", "--for=condition=Programmed", "gateway/public"]);
+    let reasons = ns.jsonpath(&["gateway", "public"], "{.status.listeners[*].conditions[0].reason}").unwrap();
+    assert_eq!(reasons, "Accepted Accepted PortUnavailable");
+    for node in node_addresses() {
+        let login = ["--cacert", &certificate, "--user", "user:secret"];
+        assert!(eventually("the route is served", || fetch_page(&node, &host, "/", &login)).starts_with("web-"));
+        assert_eq!(fetch_status(&node, &host, "/").unwrap().trim(), "401");
+        eventually("the Ingress is served", || fetch_page(&node, &old_host, "/", &[]));
+    }
+    ns.run(&["delete", "gateway", "public", "--cascade=foreground"]);
+}

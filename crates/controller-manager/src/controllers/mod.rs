@@ -14,6 +14,7 @@ mod disruption;
 mod endpoints;
 mod flow_schemas;
 mod garbage_collector;
+mod gateway;
 pub(crate) mod ingress;
 mod job;
 mod load_balancer;
@@ -38,6 +39,7 @@ use crate::kinds::ServedKinds;
 pub(crate) use autoscaler::Autoscaler;
 pub use autoscaler::NAME as AUTOSCALER;
 pub use cluster_dns::NAME as CLUSTER_DNS;
+pub use gateway::NAME as GATEWAYS;
 use kybern_api::net::ClusterCidrs;
 use kybern_reconcile::def::ControllerDef;
 pub use load_balancer::NAME as LOAD_BALANCERS;
@@ -69,6 +71,7 @@ pub(crate) fn kind_dependent_definitions(kinds: &ServedKinds, autoscaler: &Autos
         garbage_collector::def(kinds),
         custom_resources::finalizing_controller(kinds),
         disruption::def(kinds),
+        gateway::def(kinds),
         autoscaler.def(kinds),
     ]
 }

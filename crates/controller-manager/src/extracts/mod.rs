@@ -521,7 +521,7 @@ pub fn extract_fns(steady_clock: &SteadyClock) -> HashMap<Resource, ExtractFn> {
     let label_selector: ExtractFn = Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, Selector::from_object))));
     let map_selector: ExtractFn =
         Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, |s| Ok(Selector::from_map(s))))));
-    HashMap::from([
+    let mut functions = HashMap::from([
         (typed::resource::<Pod>(), Arc::new(pod_extract) as ExtractFn),
         (typed::resource::<ReplicaSet>(), Arc::clone(&label_selector)),
         (typed::resource::<StatefulSet>(), Arc::clone(&label_selector)),
@@ -546,7 +546,15 @@ pub fn extract_fns(steady_clock: &SteadyClock) -> HashMap<Resource, ExtractFn> {
                 Arc::new(LeaseExtract { last_observed_change: steady_clock.now() })
             }),
         ),
-    ])
+    ]);
+    for kind in &kybern_gateway::objects::KINDS {
+        functions.extend(
+            kind.versions
+                .iter()
+                .map(|version| (Resource { version: (*version).into(), ..kind.resource() }, kind.extract_fn())),
+        );
+    }
+    functions
 }
 
 /// Returns `spec.selector`. An invalid selector selects nothing.

@@ -3,6 +3,7 @@
 
 use crate::proxy::replace_entry;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
+use kybern_api::ingress::{self, gateway};
 use kybern_api::load_balancer::ANNOUNCED_CONDITION;
 use kybern_api::object::{EventType, Object};
 use kybern_client::store::{SLICES_BY_SERVICE, Store};
@@ -28,12 +29,15 @@ struct Service {
     addresses: Vec<IpAddr>,
     /// True if only nodes with ready endpoints may serve the Service (`externalTrafficPolicy: Local`).
     is_traffic_policy_local: bool,
+    /// True for the Service of a Gateway, which only nodes with the Ingress proxy can serve.
+    needs_proxy: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Node {
     address: Ipv4Addr,
     ready: bool,
+    runs_proxy: bool,
 }
 
 /// An address and the nodes that may answer for it, in order of preference.
@@ -57,7 +61,9 @@ impl ClusterState {
     pub(super) fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let key = object.metadata.key();
         let view = (event != EventType::Deleted).then(|| object.deserialize::<ServiceView>()).transpose()?;
-        let service = view.map(ServiceView::into_service).filter(|s| !s.addresses.is_empty());
+        let service = view
+            .map(|view| view.into_service(gateway::is_gateway_service(&object.metadata)))
+            .filter(|s| !s.addresses.is_empty());
         self.changed |= replace_entry(&mut self.services, &key, service);
         Ok(())
     }
@@ -68,7 +74,11 @@ impl ClusterState {
         let is_gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
         let is_eligible = !is_gone && object.metadata.label(EXCLUDE_FROM_LOAD_BALANCERS_LABEL).is_none();
         let view = is_eligible.then(|| object.deserialize::<NodeView>()).transpose()?;
-        self.changed |= replace_entry(&mut self.nodes, &name, view.and_then(|v| v.to_node()));
+        self.changed |= replace_entry(
+            &mut self.nodes,
+            &name,
+            view.and_then(|v| v.to_node(object.metadata.label(ingress::NODE_LABEL) != Some("false"))),
+        );
         Ok(())
     }
 
@@ -100,7 +110,10 @@ impl ClusterState {
         let mut nodes: BTreeMap<IpAddr, BTreeSet<&str>> = BTreeMap::new();
         for (key, service) in &self.services {
             let endpoint_nodes = service.is_traffic_policy_local.then(|| nodes_with_ready_endpoints(key, slices));
-            let is_eligible = |name: &&str| endpoint_nodes.as_ref().is_none_or(|n| n.contains(*name));
+            let is_eligible = |name: &&str| {
+                endpoint_nodes.as_ref().is_none_or(|n| n.contains(*name))
+                    && (!service.needs_proxy || self.nodes[*name].runs_proxy)
+            };
             let eligible_nodes: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
             for address in &service.addresses {
                 // Services that share an address are served by the same node.
@@ -204,20 +217,20 @@ struct NodeAddress {
 }
 
 impl ServiceView {
-    fn into_service(self) -> Service {
+    fn into_service(self, needs_proxy: bool) -> Service {
         let is_announced = self.status.conditions.iter().any(|c| c.kind == ANNOUNCED_CONDITION && c.status == "True");
         let ingress = self.status.load_balancer.ingress.into_iter().filter(|_| is_announced);
         let is_traffic_policy_local = self.spec.external_traffic_policy == "Local";
-        Service { addresses: ingress.filter_map(|i| i.ip).collect(), is_traffic_policy_local }
+        Service { addresses: ingress.filter_map(|i| i.ip).collect(), is_traffic_policy_local, needs_proxy }
     }
 }
 
 impl NodeView {
-    fn to_node(&self) -> Option<Node> {
+    fn to_node(&self, runs_proxy: bool) -> Option<Node> {
         let internal_ips = self.status.addresses.iter().filter(|a| a.kind == "InternalIP");
         let address = internal_ips.filter_map(|a| a.address.parse().ok()).next()?;
         let ready = self.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True");
-        Some(Node { address, ready })
+        Some(Node { address, ready, runs_proxy })
     }
 }
 

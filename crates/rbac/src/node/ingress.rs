@@ -2,7 +2,7 @@
 
 use kybern_api::environment::Lister;
 use kybern_api::ingress::{self, Ingress, NAMESPACE, SERVICE_ACCOUNT};
-use kybern_api::object::{Object, ObjectMeta};
+use kybern_api::object::Object;
 use memchr::memmem;
 
 const GROUP: &str = "networking.k8s.io";
@@ -13,12 +13,11 @@ fn stored_node(node: &str, objects: &dyn Lister) -> Option<Object> {
 
 /// Returns true if `namespace` and `name` identify the Ingress proxy's service account, and the node runs that proxy.
 pub(super) fn may_use_proxy_account(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
-    (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT)
-        && stored_node(node, objects).is_some_and(|n| serves_ingresses(&n.metadata))
+    (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT) && runs_proxy(node, objects)
 }
 
-fn serves_ingresses(node: &ObjectMeta) -> bool {
-    node.label(ingress::NODE_LABEL) != Some("false")
+pub(super) fn runs_proxy(node: &str, objects: &dyn Lister) -> bool {
+    stored_node(node, objects).is_some_and(|node| node.metadata.label(ingress::NODE_LABEL) != Some("false"))
 }
 
 /// Returns true if an Ingress that the node serves refers to the Secret `namespace/name`.

@@ -2,8 +2,8 @@
 //!
 //! Unlike Kubernetes, Kybern does not maintain a graph of references. A node may read a Secret if a pod on the node
 //! references it. A pod never loses a reference during its lifetime (ephemeral containers only add references), so the
-//! authorizer caches the referencing pod and later only checks that the pod still exists. A node may also read the TLS
-//! Secrets of the Ingresses that it serves, and the Secrets that it needs to mount its pods' volumes.
+//! authorizer caches the referencing pod and later only checks that the pod still exists. A node may also read the
+//! Secrets of the Ingresses and Gateways that it serves, and the Secrets that it needs to mount its pods' volumes.
 
 use crate::authorizer::Decision;
 use crate::rules::Rule;
@@ -21,6 +21,7 @@ use std::sync::LazyLock;
 use super::bootstrap::node_rules;
 use references::PodView;
 
+mod gateway;
 mod ingress;
 mod references;
 mod volumes;
@@ -135,9 +136,13 @@ impl NodeAuthorizer {
         let is_related = match scope {
             Scope::Referenced(kind) => {
                 let name = &*requested_name(request, "metadata.name")?;
+                let is_for_gateway =
+                    |kind| gateway::Requested { kind, namespace: &request.namespace, name, objects }.is_needed_by(node);
                 self.is_referenced_by_pod(node, kind, &request.namespace, name, objects)
                     || (kind == ReferencedKind::Secret && self.needs_secret(node, &request.namespace, name, objects))
                     || (kind == ReferencedKind::ConfigMap && (request.namespace.as_str(), name) == CUSTOM_CONFIG_MAP)
+                    || (kind == ReferencedKind::Secret && is_for_gateway("Secret"))
+                    || (kind == ReferencedKind::ConfigMap && is_for_gateway("ConfigMap"))
             }
             Scope::Token => {
                 self.is_referenced_by_pod(

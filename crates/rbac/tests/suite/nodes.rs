@@ -347,6 +347,45 @@ fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
 }
 
 #[test]
+fn a_node_reads_only_the_secrets_that_served_gateways_may_use() {
+    const GROUP: &str = "gateway.networking.k8s.io";
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
+    let put = |plural, namespace: &str, name: &str, spec: Value| {
+        let annotations = json!({ "kybern.io/auth-secret": format!("{plural}-{name}") });
+        let metadata = json!({ "name": name, "namespace": namespace, "annotations": annotations });
+        lister.put(GROUP, plural, namespace, name, json!({ "metadata": metadata, "spec": spec }));
+    };
+    for (name, controller) in [("ours", "kybern.io/gateway"), ("theirs", "example.com/other")] {
+        put("gatewayclasses", "", name, json!({ "controllerName": controller }));
+        let secrets =
+            json!([{ "name": name }, { "name": "open", "namespace": "m" }, { "name": "shut", "namespace": "m" }]);
+        let listeners = json!([{ "tls": { "certificateRefs": secrets } }]);
+        put("gateways", "ns", name, json!({ "gatewayClassName": name, "listeners": listeners }));
+        put("httproutes", "ns", name, json!({ "parentRefs": [{ "name": name }] }));
+    }
+    let from = json!([{ "group": GROUP, "kind": "Gateway", "namespace": "ns" }]);
+    put("referencegrants", "m", "g", json!({ "from": from, "to": [{ "kind": "Secret", "name": "open" }] }));
+    let validation = json!({ "caCertificateRefs": [{ "kind": "ConfigMap", "name": "ca" }] });
+    put("backendtlspolicies", "ns", "p", json!({ "validation": validation }));
+    for (node, request, expected) in [
+        ("plain", "get ns - secrets ours", true),
+        ("off", "get ns - secrets ours", false),
+        ("plain", "get ns - secrets theirs", false),
+        ("plain", "get m - secrets open", true),
+        ("plain", "get m - secrets shut", false),
+        ("plain", "get ns - secrets httproutes-ours", true),
+        ("plain", "get ns - secrets httproutes-theirs", false),
+        ("plain", "get m - secrets gateways-ours", false),
+        ("plain", "get ns - configmaps ca", true),
+        ("plain", "get ns - secrets ca", false),
+    ] {
+        let decision =
+            authorizer.authorize(&attributes(&user(&format!("system:node:{node},system:nodes")), request), &lister);
+        assert_eq!(matches!(decision, Decision::Allow(_)), expected, "{node}: {request}");
+    }
+}
+
+#[test]
 fn node_needs_both_the_name_prefix_and_the_group() {
     let (authorizer, lister) = (UnionAuthorizer::new(), lister());
     for username in ["system:node:n1", "n1,system:nodes", "system:nodes:n1,system:nodes", "system:node:,system:nodes"] {

@@ -4,9 +4,11 @@
 //! The Ingress proxies on the nodes interpret Ingresses with the same code ([`kybern_api::ingress`]). Only this
 //! controller writes the status and events, so that they are written once and not by every node.
 
-mod host_record;
-mod policy;
+pub(crate) mod host_record;
+pub(crate) mod policy;
 mod problems;
+
+pub(crate) use problems::validate_certificate;
 
 use crate::controllers::load_balancer;
 use crate::extracts::NodeExtract;

@@ -72,14 +72,20 @@ pub(super) fn of_foreign_ingress(ingress: &Ingress) -> Option<Problem> {
 fn find_conflicts(ingress: &Ingress, served: &[&Ingress], view: &View) -> Vec<String> {
     let claims = Claims::of(ingress);
     let mut competitors: Vec<&Ingress> = served.iter().copied().filter(|other| claims.overlap(other)).collect();
-    if competitors.iter().flat_map(|other| other.hosts()).any(|host| host.starts_with('*')) {
+    let of_routes = host_record::gateway_hosts(view);
+    let route_hosts = || of_routes.gateway_claims().map(|claim| claim.host);
+    if competitors.iter().flat_map(|other| other.hosts()).chain(route_hosts()).any(|host| host.starts_with('*')) {
         // The effect of a wildcard depends on all hosts below it.
         competitors = served.to_vec();
     }
     competitors.sort_by(|a, b| compare_age(a, b));
-    let is_contested = competitors.iter().any(|other| other.namespace != ingress.namespace);
+    let is_contested =
+        route_hosts().next().is_some() || competitors.iter().any(|other| other.namespace != ingress.namespace);
     let record = is_contested.then(|| host_record::read(view)).flatten();
-    let owners = HostOwners::new(record.as_ref(), competitors.iter().flat_map(|other| other.host_claims()));
+    let owners = HostOwners::new(
+        record.as_ref(),
+        competitors.iter().flat_map(|other| other.host_claims()).chain(of_routes.gateway_claims()),
+    );
     let mut ownership = RuleOwnership::new(&owners);
     for older in competitors.iter().filter(|other| compare_age(other, ingress).is_lt() && claims.overlap(other)) {
         ownership.assign(older);
@@ -194,7 +200,7 @@ fn check_certificate(name: &str, ingress: &Ingress, view: &View) -> Result<Optio
 }
 
 /// Checks that a Secret has a valid certificate and the matching key. The error describes the problem.
-fn validate_certificate(secret: &Secret) -> Result<(), String> {
+pub(crate) fn validate_certificate(secret: &Secret) -> Result<(), String> {
     let read_pem = |key: &str| {
         let found = secret.data.as_ref().and_then(|d| d.get(key)).ok_or_else(|| format!("it has no {key}"))?;
         std::str::from_utf8(&found.0).map_err(|_| format!("its {key} is not PEM"))

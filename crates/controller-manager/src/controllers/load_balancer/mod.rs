@@ -1,6 +1,7 @@
 //! Assigns addresses to Services of type LoadBalancer. A Service gets either addresses from a configured pool or the
 //! nodes' own addresses.
 
+mod gateway_ports;
 mod index;
 mod nodes;
 mod other_controller;
@@ -8,6 +9,7 @@ mod pools;
 mod port_claim;
 mod reserved_ports;
 
+pub(crate) use gateway_ports::gateway_port_conflict;
 pub(crate) use index::MANAGED_SERVICES;
 pub(crate) use nodes::{ingress_port_owners, taken_ingress_ports};
 

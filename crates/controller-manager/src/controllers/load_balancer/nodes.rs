@@ -9,7 +9,8 @@ use crate::controllers::ingress;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
-use kybern_api::ingress::ServedClass;
+use kybern_api::ingress::gateway::is_gateway_service;
+use kybern_api::ingress::{NODE_LABEL, ServedClass};
 use kybern_api::load_balancer::Pools;
 use kybern_client::store::{Item, SLICES_BY_SERVICE};
 use kybern_reconcile::Error;
@@ -46,7 +47,15 @@ pub(super) fn addresses(
         let node: Node = decode(node_item)?;
         let proxy_ports = reserved_ports::ingress_ports(&node);
         let belongs_to_proxy = |port: &i32| uses_tcp_port(service, *port) && !precedes_proxy(service, *port, &node);
-        if ingress_classes.iter().any(|class| class.is_served_by(metadata)) && proxy_ports.iter().any(belongs_to_proxy)
+        if is_gateway_service(&item.object.metadata) {
+            // The proxy serves Gateways itself, so they share its ports.
+            node_addresses.extend(
+                load_balancer_addresses(&node)
+                    .filter(|_| metadata.label(NODE_LABEL) != Some("false"))
+                    .unwrap_or_default(),
+            );
+        } else if ingress_classes.iter().any(|class| class.is_served_by(metadata))
+            && proxy_ports.iter().any(belongs_to_proxy)
         {
             conflicting_ports = Some(proxy_ports);
         } else if endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(metadata.name.as_str())) {
@@ -57,7 +66,7 @@ pub(super) fn addresses(
         return Ok(Err(format!(
             "ports {http} and {https} of the nodes belong to the Ingress proxy, which {}; give the Service an address from a pool, or label its nodes {}=false",
             describe_ingress(view, &ingress_classes),
-            kybern_api::ingress::NODE_LABEL
+            NODE_LABEL
         )));
     }
     let scope = if conflicting_ports.is_some() { Scope::NodesWithoutIngress } else { Scope::AllNodes };
@@ -114,7 +123,8 @@ pub(crate) fn ingress_port_owners(view: &View, class: &ServedClass) -> BTreeSet<
             for item in view.of::<Service>().lookup(MANAGED_SERVICES, None, &port.to_string()) {
                 let key = item.object.metadata.key();
                 let takes_port = || decode(item).is_ok_and(|service| taken_ports(&service, &node).any(|p| p == port));
-                if !owners.contains(&(port, key.clone())) && takes_port() {
+                if !is_gateway_service(&item.object.metadata) && !owners.contains(&(port, key.clone())) && takes_port()
+                {
                     owners.insert((port, key));
                 }
             }

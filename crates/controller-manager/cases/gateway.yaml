@@ -1,0 +1,63 @@
+controller: gateway-controller
+definitions:
+  - spec:
+      group: gateway.networking.k8s.io
+      scope: Cluster
+      names: &class {plural: gatewayclasses, singular: gatewayclass, kind: GatewayClass, listKind: GatewayClassList}
+      versions: &versions [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
+    status: {acceptedNames: *class, conditions: &established [{type: NamesAccepted, status: "True"}, {type: Established, status: "True"}]}
+  - spec: {group: gateway.networking.k8s.io, scope: Namespaced, versions: *versions, names: &gateway {plural: gateways, singular: gateway, kind: Gateway, listKind: GatewayList}}
+    status: {acceptedNames: *gateway, conditions: *established}
+  - spec: {group: gateway.networking.k8s.io, scope: Namespaced, versions: *versions, names: &route {plural: httproutes, singular: httproute, kind: HTTPRoute, listKind: HTTPRouteList}}
+    status: {acceptedNames: *route, conditions: *established}
+objects:
+  - {kind: Node, metadata: {name: a}}
+  - {kind: GatewayClass, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: kybern}, spec: {controllerName: kybern.io/gateway}}
+  - kind: Gateway
+    apiVersion: gateway.networking.k8s.io/v1
+    metadata: {name: g, namespace: ns, uid: g, generation: 3}
+    spec: {gatewayClassName: kybern, infrastructure: {labels: {team: a}}, listeners: [{name: web, protocol: HTTP, port: 80}]}
+  - {kind: HTTPRoute, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: r, namespace: ns}, spec: {parentRefs: [{name: g}], hostnames: [a.test]}}
+  - kind: Service
+    metadata:
+      name: gateway-g
+      namespace: ns
+      labels: {gateway.networking.k8s.io/gateway-name: g, service.kubernetes.io/service-proxy-name: kybern-gateway, team: a, added: later}
+      annotations: {gateway.kybern.io/propagated-keys: "gateway.networking.k8s.io/gateway-name,service.kubernetes.io/service-proxy-name,team"}
+      ownerReferences: [{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, name: g, uid: g, controller: true}]
+    spec:
+      type: LoadBalancer
+      allocateLoadBalancerNodePorts: false
+      externalTrafficPolicy: Cluster
+      ipFamilyPolicy: PreferDualStack
+      ports: [{name: http-80, port: 80, targetPort: 80, protocol: TCP}]
+    status: {loadBalancer: {ingress: [{ip: 10.0.0.1}]}}
+cases:
+  - {name: the default class is created, key: "class ", without: [GatewayClass kybern], want: [{object: {metadata: {name: kybern}}}]}
+  - {name: a Service that is up to date is not written, key: ns/g, want: []}
+  - name: a new Service gets the Gateway's labels, and only the ports that are free
+    key: ns/g
+    without: [Service gateway-g]
+    objects: [{kind: Service, metadata: {name: db, namespace: m}, spec: {type: LoadBalancer, ports: [{port: 5432}]}, status: {loadBalancer: {ingress: [{ip: 10.0.0.1}]}}}]
+    with: {Gateway g: {spec: {listeners: [{name: a, protocol: TCP, port: 22}, {name: b, protocol: TCP, port: 443}, {name: c, protocol: TCP, port: 5432}, {name: d, protocol: UDP, port: 443}]}}}
+    want: [{create: services ns, object: {metadata: {name: gateway-g, labels: {team: a}}, spec: {ports: [{name: udp-443}]}}}]
+  - name: a label that the Gateway has lost is removed
+    key: ns/g
+    with: {Gateway g: {spec: {infrastructure: null}}}
+    want: [{patch: services ns gateway-g, with: {metadata: {labels: {team: null}}}}]
+  - name: a Gateway that moves to another class loses its Service
+    key: ns/g
+    with: {Gateway g: {spec: {gatewayClassName: other}}}
+    want: [{delete: services ns gateway-g}]
+  - name: a user's Service with the same name is left alone
+    key: ns/g
+    with: {Service gateway-g: {metadata: {labels: null, ownerReferences: null}}}
+    want: []
+  - {name: routes claim their hosts, key: "hosts ", want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n"}}}]}
+  - name: statuses are written
+    key: "status "
+    want:
+      - batch:
+          - {with: {status: {conditions: [{reason: Accepted}]}}}
+          - {with: {status: {addresses: [{value: 10.0.0.1}], conditions: [{observedGeneration: 3}, {reason: Programmed}, {reason: ResolvedRefs}]}}}
+          - {with: {status: {parents: [{controllerName: kybern.io/gateway}]}}}
