@@ -3,11 +3,16 @@
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use tokio::sync::oneshot;
+
+/// Maximum size of a body that is copied for mirrors.
+const MAX_COPY_BYTES: usize = 256 << 10;
 
 /// Reasons why a body ends early.
 #[derive(Debug, thiserror::Error)]
@@ -17,30 +22,80 @@ pub(crate) enum Error {
     TooLarge,
     /// The client's body is incomplete.
     #[error("the client did not send the whole body")]
-    Client(#[from] hyper::Error),
+    Client(#[from] Box<dyn std::error::Error + Send + Sync>),
 }
 
 struct BodyState {
-    body: Incoming,
+    body: Either<Incoming, Full<Bytes>>,
     /// The number of bytes left before the size limit is reached, or `None` if there is no limit.
     remaining: Option<u64>,
     too_large: bool,
     has_been_read: bool,
+    has_ended: bool,
     made_progress: bool,
+    /// The data so far, while anybody waits for a copy.
+    copied: Vec<u8>,
+    copy_receivers: Vec<oneshot::Sender<Bytes>>,
+}
+
+impl BodyState {
+    /// Adds data to the copy, and delivers the copy at the end of the body.
+    fn record(&mut self, data: &[u8]) {
+        if self.copy_receivers.is_empty() {
+            return;
+        }
+        self.copied.extend_from_slice(data);
+        if self.copied.len() > MAX_COPY_BYTES {
+            (self.copied, self.copy_receivers) = Default::default();
+        } else if self.has_ended || self.body.is_end_stream() {
+            let bytes = Bytes::from(std::mem::take(&mut self.copied));
+            self.copy_receivers.drain(..).for_each(|receiver| _ = receiver.send(bytes.clone()));
+        }
+    }
 }
 
 /// A request body that is shared between the attempts to send the request.
 #[derive(Clone)]
 pub(crate) struct SharedBody(Arc<Mutex<BodyState>>);
 
+impl From<Bytes> for SharedBody {
+    fn from(bytes: Bytes) -> Self {
+        Self::with_source(Either::Right(Full::new(bytes)), None)
+    }
+}
+
 impl SharedBody {
     pub(crate) fn new(body: Incoming, limit: Option<u64>) -> Self {
-        let state = BodyState { body, remaining: limit, too_large: false, has_been_read: false, made_progress: false };
+        Self::with_source(Either::Left(body), limit)
+    }
+    fn with_source(body: Either<Incoming, Full<Bytes>>, limit: Option<u64>) -> Self {
+        let state = BodyState {
+            body,
+            remaining: limit,
+            too_large: false,
+            has_been_read: false,
+            has_ended: false,
+            made_progress: false,
+            copied: Vec::new(),
+            copy_receivers: Vec::new(),
+        };
         Self(Arc::new(Mutex::new(state)))
+    }
+    /// Returns the whole body once it has been sent, unless it is too large. Must be called before it is read.
+    pub(crate) fn copy(&self) -> oneshot::Receiver<Bytes> {
+        let ((sender, receiver), mut state) = (oneshot::channel(), self.0.lock());
+        state.copy_receivers.push(sender);
+        state.record(&[]);
+        receiver
     }
     /// Returns true if another attempt can still send the whole body.
     pub(crate) fn is_replayable(&self) -> bool {
         !self.0.lock().has_been_read
+    }
+    /// Returns true if the whole body has been sent.
+    pub(crate) fn is_sent(&self) -> bool {
+        let state = self.0.lock();
+        state.has_ended || state.body.is_end_stream()
     }
     /// Returns true if the body exceeded its size limit.
     pub(crate) fn is_too_large(&self) -> bool {
@@ -58,7 +113,11 @@ impl Body for SharedBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let mut state = self.0.lock();
-        let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else {
+            state.has_ended = true;
+            state.record(&[]);
+            return Poll::Ready(None);
+        };
         let frame = frame?;
         (state.has_been_read, state.made_progress) = (true, true);
         if let (Some(remaining), Some(data)) = (state.remaining, frame.data_ref()) {
@@ -70,6 +129,7 @@ impl Body for SharedBody {
                 }
             }
         }
+        state.record(frame.data_ref().map_or(&[][..], |data| data));
         Poll::Ready(Some(Ok(frame)))
     }
     fn is_end_stream(&self) -> bool {

@@ -1,12 +1,13 @@
 //! Changes that a proxy makes to the headers of requests and responses.
 
+use crate::proxy::ErrorResponse;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
     UPGRADE,
 };
 use http::{Version, request};
 use smol_str::SmolStr;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Hop-by-hop headers: they concern one connection, not the message.
 static HOP_BY_HOP: [HeaderName; 7] = [
@@ -25,8 +26,8 @@ const HTTP_PROTOCOLS: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 
@@ -47,6 +48,12 @@ pub(crate) struct ClientInfo {
     pub(crate) connection: ClientConnection,
     /// The namespace that owns the host for which the client got a certificate.
     pub(crate) tls_namespace: Option<SmolStr>,
+    /// The key of the Gateway's listener that has made the TLS handshake.
+    pub(crate) tls_listener: Option<SmolStr>,
+    /// The address to which the client has connected.
+    pub(crate) local: Option<SocketAddr>,
+    /// True on the ports of Ingresses.
+    pub(crate) reaches_ingresses: bool,
     address: HeaderValue,
     port: HeaderValue,
 }
@@ -56,7 +63,15 @@ impl ClientInfo {
         // An address is a valid header value, so the fallback is never used.
         let address = HeaderValue::try_from(connection.client.to_canonical().to_string())
             .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Self { connection, tls_namespace: None, address, port: connection.port.into() }
+        Self {
+            connection,
+            tls_namespace: None,
+            tls_listener: None,
+            local: None,
+            reaches_ingresses: false,
+            address,
+            port: connection.port.into(),
+        }
     }
 }
 
@@ -78,6 +93,18 @@ pub(crate) fn has_unsupported_coding(headers: &HeaderMap) -> bool {
 
 fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim)
+}
+
+/// Returns true for the headers that routes must not set. A wrong length would let one namespace's response spill
+/// into the next request on a connection that an outer proxy shares.
+pub(crate) fn affects_framing(name: &HeaderName) -> bool {
+    name == CONTENT_LENGTH || HOP_BY_HOP.contains(name)
+}
+
+/// Replaces a header.
+pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) -> Result<(), ErrorResponse> {
+    headers.insert(name, HeaderValue::try_from(value).map_err(|e| ErrorResponse::unsendable(&e.into()))?);
+    Ok(())
 }
 
 /// Removes the headers that concern only the connection.
@@ -125,6 +152,8 @@ pub(crate) fn prepare_request(
     if let Some(host) = host {
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(HOST, host.clone());
+    } else {
+        headers.remove(FORWARDED_HOST);
     }
 }
 

@@ -2,22 +2,23 @@
 
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
+use crate::gateway::{NO_ROUTE, filters};
 use crate::headers::{self, ClientInfo};
 use crate::http1::UpstreamBody;
 use crate::metrics::{Metrics, RouteLabels, RouteSeries};
-use crate::path;
-use crate::rewrite;
-use crate::routes::{RouteMatch, Table, Target};
+use crate::request::ClientRequest;
+use crate::routes::{RouteMatch, Table};
+use crate::target::Target;
 use crate::tls::Certificates;
+use crate::{canary, client_address, cors, path, rewrite};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
-use http::uri::{Authority, PathAndQuery};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use kybern_api::ingress::PathRegex;
-use smol_str::SmolStr;
+use kybern_api::ingress::{PathRegex, ranges_contain};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -30,16 +31,27 @@ pub(crate) fn streamed_body(body: UpstreamBody) -> ResponseBody {
     Either::Left(body)
 }
 
-/// An error response from the proxy itself.
+/// An error or a redirect from the proxy itself.
 #[derive(Debug, Clone)]
 pub(crate) struct ErrorResponse {
     status: StatusCode,
     text: &'static str,
+    header: Option<Box<(HeaderName, HeaderValue)>>,
 }
 
 impl ErrorResponse {
-    pub(crate) fn new(status: StatusCode, text: &'static str) -> Self {
-        Self { status, text }
+    pub(crate) const fn new(status: StatusCode, text: &'static str) -> Self {
+        Self { status, text, header: None }
+    }
+    pub(crate) fn with_header(self, name: HeaderName, value: String) -> Self {
+        match HeaderValue::try_from(value) {
+            Ok(value) => Self { header: Some(Box::new((name, value))), ..self },
+            Err(error) => Self::unsendable(&error.into()),
+        }
+    }
+    pub(crate) fn redirect(code: u16, location: String) -> Self {
+        Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND), "see the Location header")
+            .with_header(LOCATION, location)
     }
     pub(crate) fn too_large() -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large")
@@ -56,6 +68,7 @@ impl From<ErrorResponse> for Response<ResponseBody> {
         let mut response = Response::new(Either::Right(Full::from(text)));
         *response.status_mut() = error.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        response.headers_mut().extend(error.header.map(|header| *header));
         response
     }
 }
@@ -66,17 +79,9 @@ pub struct Proxy {
     table: ArcSwap<Table>,
     metrics: Arc<Metrics>,
     certificates: Arc<Certificates>,
-    upstream: Upstream,
+    upstream: Arc<Upstream>,
     /// The HTTPS port to which plain HTTP requests are redirected.
     tls_port: u16,
-}
-
-/// The host that a request asks for.
-struct RequestHost {
-    /// The host and port as the client sent them. `None` for an HTTP/1.0 request without a host.
-    raw: Option<HeaderValue>,
-    /// The host in lower case, without the port.
-    host: String,
 }
 
 impl Proxy {
@@ -87,7 +92,7 @@ impl Proxy {
         metrics: Arc<Metrics>,
         cancel: CancellationToken,
     ) -> Self {
-        Self { table: ArcSwap::default(), metrics, certificates, upstream: Upstream::new(cancel), tls_port }
+        Self { table: ArcSwap::default(), metrics, certificates, upstream: Arc::new(Upstream::new(cancel)), tls_port }
     }
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
@@ -99,10 +104,6 @@ impl Proxy {
     pub(crate) fn routes(&self) -> Arc<Table> {
         self.table.load_full()
     }
-    /// Returns the namespace that owns a host.
-    pub(crate) fn namespace_of(&self, host: &str) -> Option<SmolStr> {
-        self.table.load().namespace_of(&host.to_ascii_lowercase()).cloned()
-    }
 
     /// Handles a request.
     pub(crate) async fn serve(&self, request: Request<Incoming>, client_info: &ClientInfo) -> Response<ResponseBody> {
@@ -111,6 +112,11 @@ impl Proxy {
             let host = request.headers().get(HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
             (request.method().clone(), request.uri().clone(), host.to_owned())
         });
+        let is_grpc = request.version() == Version::HTTP_2
+            && request
+                .headers()
+                .get(CONTENT_TYPE)
+                .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         let table = self.table.load_full();
         let mut target = None;
         let response =
@@ -124,128 +130,174 @@ impl Proxy {
             let client = client_info.connection.client;
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
-        response
+        if is_grpc { for_grpc_client(response) } else { response }
     }
 
     /// Handles a request and sets `matched_target` to the target of its route, even if the request fails.
     async fn route_and_forward<'a>(
         &self,
-        mut request: Request<Incoming>,
-        client_info: &ClientInfo,
+        request: Request<Incoming>,
+        peer: &ClientInfo,
         table: &'a Table,
         matched_target: &mut Option<&'a Target>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let requested_host = request_host(&request)?;
-        if request.method() == Method::CONNECT {
+        let (head, body) = request.into_parts();
+        let forwarded = match ranges_contain(&table.policy.trusted_proxies, peer.connection.client) {
+            true => Some(ClientInfo::new(client_address::from_headers(&table.policy, peer.connection, &head.headers)?)),
+            false => None,
+        };
+        let uri = head.uri.clone();
+        let mut request = ClientRequest::new(head, forwarded.as_ref().unwrap_or(peer))?;
+        if request.head.method == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
-        if headers::has_unsupported_coding(request.headers()) {
+        if headers::has_unsupported_coding(&request.head.headers) {
             return Err(ErrorResponse::new(StatusCode::NOT_IMPLEMENTED, "the transfer coding is not supported"));
         }
-        let decoded_path = path::normalize(request.uri().path());
+        let decoded_path = path::normalize(uri.path());
         check_unambiguous(&decoded_path)?;
-        let (target, path_regex) = match table.find(&requested_host.host, &decoded_path) {
-            RouteMatch::Target(target, path_regex) => (target, path_regex),
-            RouteMatch::NoService => {
-                return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
-            }
-            RouteMatch::PathTooLong => {
-                return Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long"));
-            }
-            RouteMatch::NotFound => {
-                return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path"));
-            }
-        };
+        let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
         *matched_target = Some(target);
-        check_access(target, client_info)?;
-        if !client_info.connection.tls
-            && target.settings.ssl_redirect
-            && self.certificates.find(&requested_host.host).is_some()
-        {
-            return self.redirect_to_https(&requested_host, request.uri());
+        target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
+        self.check_redirects(target, &request)?;
+        let cors = target.settings.cors.as_deref().or_else(|| filters::cors(&target.filters));
+        // Browsers send no credentials in a preflight request, so it is answered without authentication.
+        let mut response = if cors.is_some() && cors::is_preflight(&request.head) {
+            let mut response = Response::new(Either::Right(Full::default()));
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            response
+        } else {
+            let path = upstream_path(&uri, &decoded_path, target, path_regex)?;
+            self.forward(target, &mut request, path, body).await.unwrap_or_else(Into::into)
+        };
+        for (name, value) in &request.response_headers {
+            response.headers_mut().append(name, value.clone());
         }
-        check_content_length(&request, target)?;
-        let path = upstream_path(request.uri(), &decoded_path, target, path_regex)?;
-        let upgrade = headers::requested_upgrade(request.version(), request.headers());
-        let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
-        let (head, body) = request.into_parts();
-        let body = SharedBody::new(body, target.settings.max_body_size);
-        self.upstream
-            .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, client_info, upgrade })
-            .await
-    }
-
-    fn redirect_to_https(
-        &self,
-        requested_host: &RequestHost,
-        uri: &Uri,
-    ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
-        let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested_host.host));
-        let location = location.map_err(|e| ErrorResponse::unsendable(&e.into()))?;
-        let mut response: Response<ResponseBody> =
-            ErrorResponse::new(StatusCode::PERMANENT_REDIRECT, "use HTTPS").into();
-        response.headers_mut().insert(LOCATION, location);
+        if let Some(cors) = cors {
+            cors::apply(cors, &request.head, response.headers_mut());
+        }
+        filters::apply_to_response(&target.filters, response.headers_mut());
         Ok(response)
     }
+
+    /// Authenticates a request, and sends it to the target's backend.
+    async fn forward(
+        &self,
+        target: &Target,
+        request: &mut ClientRequest<'_>,
+        mut path: PathAndQuery,
+        body: Incoming,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        check_content_length(&request.head.headers, target)?;
+        let protocol = headers::requested_upgrade(request.head.version, &request.head.headers);
+        // This comes first, so that a client's `Connection` header cannot remove the headers that are added below.
+        headers::prepare_request(&mut request.head, request.raw_host.as_ref(), request.client, protocol.as_ref());
+        for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
+            Box::pin(guard.authenticate(request, &self.upstream)).await?;
+        }
+        // As in ingress-nginx, the backend does not get the password.
+        if target.guards.iter().any(|guard| guard.settings.access.basic_auth) {
+            request.head.headers.remove(AUTHORIZATION);
+        }
+        if let Some(host) = &target.settings.upstream_host {
+            headers::set(&mut request.head.headers, HOST, host)?;
+        }
+        if let Some(prefix) = &target.settings.forwarded_prefix {
+            headers::set(&mut request.head.headers, HeaderName::from_static("x-forwarded-prefix"), prefix)?;
+        }
+        let mirrors = filters::apply_to_request(&target.filters, request, &mut path)?;
+        let body = SharedBody::new(body, target.settings.max_body_size);
+        filters::start_mirrors(mirrors, &request.head, &path, &body, &self.upstream);
+        let upstream_request = UpstreamRequest {
+            target,
+            upgrade: protocol.and_then(|_| request.head.extensions.remove()),
+            method: &request.head.method,
+            headers: &request.head.headers,
+            path,
+            body,
+            is_client_tls: request.client.connection.tls,
+        };
+        match target.total_timeout {
+            Some(timeout) => Box::pin(self.upstream.send_within(timeout, upstream_request)).await,
+            None => self.upstream.send(upstream_request).await,
+        }
+    }
+
+    /// Fails with the redirect that the annotations ask for.
+    fn check_redirects(&self, target: &Target, request: &ClientRequest<'_>) -> Result<(), ErrorResponse> {
+        let (settings, redirects) = (&target.settings, &target.settings.redirects);
+        let has_https = || settings.ssl_passthrough || self.certificates.find(&request.host).is_some();
+        if !request.client.connection.tls && (redirects.force_https || (settings.ssl_redirect && has_https())) {
+            let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
+            return Err(ErrorResponse::redirect(
+                308,
+                format!("https://{}{port}{}", request.host, request.path_and_query()),
+            ));
+        }
+        match (redirects.location(), &redirects.app_root) {
+            (Some((location, code)), _) => Err(ErrorResponse::redirect(code, request.expand(location))),
+            (None, Some(root)) if request.head.uri.path() == "/" => Err(ErrorResponse::redirect(302, root.clone())),
+            _ => Ok(()),
+        }
+    }
 }
 
-/// Returns the requested host, from the request's URI or else from its `Host` header. Several `Host` headers are an
-/// error.
-fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorResponse> {
-    let bad_request = |text| ErrorResponse::new(StatusCode::BAD_REQUEST, text);
-    let mut host_headers = request.headers().get_all(HOST).into_iter();
-    let header = host_headers.next();
-    if host_headers.next().is_some() {
-        return Err(bad_request("the request has several Host headers"));
+/// Gateway API requires the gRPC status UNAVAILABLE for an invalid backend. Clients derive it from 503, not from 500.
+fn for_grpc_client(mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    if response.status() == StatusCode::INTERNAL_SERVER_ERROR && matches!(response.body(), Either::Right(_)) {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     }
-    let authority = match (request.uri().authority(), header) {
-        (Some(authority), _) => authority.clone(),
-        (None, Some(header)) => {
-            Authority::try_from(header.as_bytes()).map_err(|_| bad_request("the Host header is malformed"))?
-        }
-        (None, None) if request.version() == Version::HTTP_10 => {
-            return Ok(RequestHost { raw: None, host: String::new() });
-        }
-        (None, None) => return Err(bad_request("the request has no Host header")),
-    };
-    if authority.as_str().contains('@') {
-        return Err(bad_request("the Host header is malformed"));
-    }
-    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    let raw = match request.uri().authority() {
-        // An authority is a valid header value, so this cannot fail.
-        Some(_) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => header.cloned(),
-    };
-    Ok(RequestHost { raw, host })
+    response
 }
 
-fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
+/// Browsers reuse a connection for all hosts that its certificate covers. After this response they open a new one.
+pub(crate) const MISDIRECTED: ErrorResponse =
+    ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
+
+/// Returns the target of a request that has arrived from `peer`, and the regular expression that matched its path.
+fn route<'a>(
+    table: &'a Table,
+    request: &ClientRequest<'_>,
+    peer: &ClientInfo,
+    decoded_path: &str,
+) -> Result<(&'a Target, Option<&'a PathRegex>), ErrorResponse> {
+    match table.gateway_port(peer, &request.host) {
+        Some(port) => return Ok((port.route(request, decoded_path, peer.tls_listener.as_ref())?, None)),
+        None if !peer.reaches_ingresses => return Err(NO_ROUTE),
+        None if peer.tls_listener.is_some() => return Err(MISDIRECTED),
+        None => {}
+    }
+    if let Some(host) = table.www_redirect(&request.host) {
+        let port = request.authority().rfind(':').map_or("", |index| &request.authority()[index..]);
+        return Err(ErrorResponse::redirect(
+            308,
+            format!("{}://{host}{port}{}", request.scheme(), request.path_and_query()),
+        ));
+    }
+    match table.find(&request.host, decoded_path) {
+        RouteMatch::Target(target, _) if peer.tls_namespace.as_ref().is_some_and(|own| *own != target.namespace) => {
+            Err(MISDIRECTED)
+        }
+        RouteMatch::Target(target, _) if peer.connection.tls && target.settings.ssl_passthrough => Err(MISDIRECTED),
+        RouteMatch::Target(target, path_regex) => Ok((canary::select(target, &request.head.headers), path_regex)),
+        RouteMatch::NoService => {
+            Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"))
+        }
+        RouteMatch::PathTooLong => Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long")),
+        RouteMatch::NotFound => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path")),
+    }
+}
+
+pub(crate) fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
     match path::is_ambiguous(decoded_path) {
         true => Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous")),
         false => Ok(()),
     }
 }
 
-/// Rejects a request that must not reach its target.
-fn check_access(target: &Target, client_info: &ClientInfo) -> Result<(), ErrorResponse> {
-    // Browsers reuse a connection for all hosts that its certificate covers. After a 421 they open a new one.
-    if client_info.tls_namespace.as_ref().is_some_and(|namespace| *namespace != target.namespace) {
-        return Err(ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host"));
-    }
-    if target.settings.denies_all {
-        let text = "the Ingress has an access rule that cannot be applied; see its events";
-        return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
-    }
-    Ok(())
-}
-
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
-fn check_content_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
-    let length =
-        request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+fn check_content_length(headers: &HeaderMap, target: &Target) -> Result<(), ErrorResponse> {
+    let length = headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
     match (length, target.settings.max_body_size) {
         (Some(length), Some(limit)) if length > limit => Err(ErrorResponse::too_large()),
         _ => Ok(()),

@@ -25,8 +25,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-/// Number of revisions that a watcher may lag behind before its watch is closed, not counting the past events queued
-/// when it started. The limit is lower in tests, so that a simulation reaches it.
+/// Number of revisions that a watcher may lag behind before its watch is closed, in addition to twice the past
+/// events queued when it started. The limit is lower in tests, so that a simulation reaches it.
 const QUEUE_LIMIT: usize = if cfg!(test) { 64 } else { 16_384 };
 
 /// Longest delay before idle watchers learn of a new revision.

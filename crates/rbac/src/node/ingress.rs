@@ -2,7 +2,7 @@
 
 use kybern_api::environment::Lister;
 use kybern_api::ingress::{self, Ingress, NAMESPACE, SERVICE_ACCOUNT};
-use kybern_api::object::{Object, ObjectMeta};
+use kybern_api::object::Object;
 use memchr::memmem;
 
 const GROUP: &str = "networking.k8s.io";
@@ -13,27 +13,26 @@ fn stored_node(node: &str, objects: &dyn Lister) -> Option<Object> {
 
 /// Returns true if `namespace` and `name` identify the Ingress proxy's service account, and the node runs that proxy.
 pub(super) fn may_use_proxy_account(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
-    (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT)
-        && stored_node(node, objects).is_some_and(|n| serves_ingresses(&n.metadata))
+    (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT) && runs_proxy(node, objects)
 }
 
-fn serves_ingresses(node: &ObjectMeta) -> bool {
-    node.label(ingress::NODE_LABEL) != Some("false")
+pub(super) fn runs_proxy(node: &str, objects: &dyn Lister) -> bool {
+    stored_node(node, objects).is_some_and(|node| node.metadata.label(ingress::NODE_LABEL) != Some("false"))
 }
 
-/// Returns true if an Ingress that the node serves refers to the TLS Secret `namespace/name`.
-pub(super) fn references_tls_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+/// Returns true if an Ingress that the node serves refers to the Secret `namespace/name`.
+pub(super) fn references_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     if namespace.is_empty() || name.is_empty() {
         return false;
     }
     // Stored objects are compact JSON, so the encoded form of every matching Ingress contains this text.
-    let needle = format!("\"secretName\":\"{name}\"");
+    let needle = format!("{name}\"");
     let mut referencing_ingresses = objects
         .list(GROUP, "ingresses", Some(namespace))
         .into_iter()
         .filter(|object| memmem::find(&object.bytes.unpack(), needle.as_bytes()).is_some())
         .filter_map(|object| decode(&object))
-        .filter(|ingress| ingress.secrets().any(|secret| secret == name))
+        .filter(|ingress| ingress.all_secrets().any(|secret| secret == name))
         .peekable();
     let Some(node) = referencing_ingresses.peek().and_then(|_| stored_node(node, objects)) else { return false };
     let classes = objects.list(GROUP, "ingressclasses", None);
