@@ -84,8 +84,11 @@ pub(super) async fn serve(
     if config.is_witness {
         return witness::serve(config, updater, upgrader, stop).await;
     }
+    let api_port = config.api_port;
     // Open the port first, so that a conflict is reported before any data is created.
-    let listener = listen(config.api_port, "https-listen-port").await?;
+    let open_api_port = || listen(api_port, "https-listen-port");
+    // Loading a large store takes seconds. The port is closed meanwhile, so that clients turn to another server.
+    let listener = Some(open_api_port().await?).filter(|_| !crate::store_member::store_dir(&config).exists());
     let kube_state_listener = match config.kube_state_metrics_port {
         Some(port) => Some(listen(port, "kube-state-metrics-port").await?),
         None => None,
@@ -102,6 +105,10 @@ pub(super) async fn serve(
     // Start this before waiting for a quorum, which the servers could never reach with expired certificates.
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
+    let listener = match listener {
+        Some(listener) => listener,
+        None => open_api_port().await?,
+    };
     let api_task = server.serve_api(listener, client_runtime, &stop)?;
     // Check `--server` too, because a server also has no peers after `kybern server recover`. A recovered server's
     // `--token` is the one that it once joined with, and must not be stored as a new cluster's token.

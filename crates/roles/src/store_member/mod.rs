@@ -201,7 +201,7 @@ fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster_id: &st
     Ok(())
 }
 
-fn store_dir(config: &ServerConfig) -> std::path::PathBuf {
+pub(crate) fn store_dir(config: &ServerConfig) -> std::path::PathBuf {
     config.data_dir.join("server/store")
 }
 
