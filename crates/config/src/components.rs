@@ -76,7 +76,9 @@ pub(super) fn split_components_and_manifests(
         let is_known = find_component(name).is_some()
             || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
         let is_similar = suggestion::closest(name, COMPONENTS_BY_NAME.map(|(known_name, _)| known_name)).is_some();
-        is_known || (is_similar && !has_manifest(name))
+        // These components are newer than manifests, so a manifest that was disabled by its name must stay disabled.
+        let is_manifest = matches!(name.as_str(), "gateway" | "helm-controller") && has_manifest(name);
+        (is_known && !is_manifest) || (is_similar && !has_manifest(name))
     })
 }
 
@@ -110,6 +112,12 @@ mod tests {
 
     fn names(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_manifest_called_gateway_stays_disabled() {
+        assert_eq!(split_components_and_manifests(names(&["gateway"]), |_| true).1, ["gateway"]);
+        assert_eq!(split_components_and_manifests(names(&["gateway"]), |_| false).0, ["gateway"]);
     }
 
     #[test]
