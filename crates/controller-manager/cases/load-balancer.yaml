@@ -76,6 +76,14 @@ cases:
     key: shop/web
     with: {Ingress site: {spec: {ingressClassName: kybern}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy, which serves Ingress other/site; give the Service an address from a pool, or label its nodes kybern.io/ingress=false"}]
+  - name: a Gateway's label shares the proxy's port, and gives no claim that would outlast the label
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Service web: {metadata: {labels: {service.kubernetes.io/service-proxy-name: kybern-gateway}}}
+    want:
+      - {patch: services shop web /status, with: {status: {conditions: [{reason: NodesWithoutIngress}]}}}
+      - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
   - name: a Service keeps a port that it had before the first Ingress
     key: shop/web
     with:
