@@ -5,6 +5,7 @@
 //! that matches no path goes to the default backend of the Ingress that defines the host's rules or, if it has none, to
 //! the cluster's default backend. At each step, a host that a namespace owns matches only that namespace's rules.
 
+use crate::access::NOT_APPLICABLE;
 use crate::canary::CanaryTarget;
 use crate::certificate_sources::CertificateSources;
 use crate::gateway::{GatewayPort, GatewayTable};
@@ -122,15 +123,15 @@ impl Table {
             }
             let key: Arc<str> = ingress.key().into();
             let mut target = |host: &Arc<str>, path: &str, service_ref: &ServiceRef| {
-                Arc::new(labelled(
+                labelled(
                     target_for(ingress, service_ref),
                     ingress,
                     service_ref,
                     [key.clone(), host.clone(), path.into()],
-                ))
+                )
             };
             let default_target =
-                ingress.default_backend.as_ref().map(|service_ref| target(&"".into(), "", service_ref));
+                ingress.default_backend.as_ref().map(|service_ref| Arc::new(target(&"".into(), "", service_ref)));
             for (name, paths) in accepted.rules {
                 let host =
                     if name.is_empty() { &mut table.catch_all } else { table.hosts.entry(name.clone()).or_default() };
@@ -140,18 +141,27 @@ impl Table {
                 for path in paths {
                     let is_admitted = ingress.is_regex(path) && quota.admit(&ingress.namespace, &path.path);
                     let regex = table.regexes.get(path.path.as_str()).filter(|_| is_admitted).cloned().flatten();
-                    let Some(matcher) = PathMatcher::new(ingress, path, regex) else { continue };
-                    let target = path.backend.as_ref().map(|service_ref| target(&host_label, &path.path, service_ref));
-                    if ingress.settings.ssl_passthrough && host.passthrough.is_none() {
-                        host.passthrough.clone_from(&target);
+                    let start =
+                        literal_start(&path.path).filter(|_| regex.is_none() && ingress.settings.restricts_clients());
+                    let precedence = (Reverse(normalize(&path.path).trim_end_matches('/').len()), path.path_type);
+                    let route =
+                        |matcher, target| Route { namespace: ingress.namespace.clone(), matcher, precedence, target };
+                    let mut new_target =
+                        || path.backend.as_ref().map(|service| target(&host_label, &path.path, service));
+                    if let Some(matcher) = PathMatcher::new(ingress, path, regex) {
+                        let target = new_target().map(Arc::new);
+                        if ingress.settings.ssl_passthrough && host.passthrough.is_none() {
+                            host.passthrough.clone_from(&target);
+                        }
+                        main_paths.insert((&ingress.namespace, name, &path.path), (ingress, target.clone()));
+                        host.routes.push(route(matcher, target));
                     }
-                    main_paths.insert((&ingress.namespace, name, &path.path), (ingress, target.clone()));
-                    host.routes.push(Route {
-                        namespace: ingress.namespace.clone(),
-                        matcher,
-                        precedence: (Reverse(normalize(&path.path).trim_end_matches('/').len()), path.path_type),
-                        target,
-                    });
+                    // The path may be meant as a regular expression, so its requests must not pass to a shorter path.
+                    // They cannot be forwarded either, because some may belong to a path with stricter rules.
+                    if let Some(start) = start {
+                        let target = new_target().map(|own| Arc::new(Target { failure: Some(NOT_APPLICABLE), ..own }));
+                        host.routes.push(route(PathMatcher::Start(normalize(start).into_owned()), target));
+                    }
                 }
             }
             if accepted.is_default {
@@ -276,10 +286,6 @@ impl PathMatcher {
     fn new(ingress: &Ingress, path: &Path, regex: Option<Arc<PathRegex>>) -> Option<Self> {
         if let Some(regex) = regex {
             return Some(Self::Regex(regex));
-        }
-        // The path may be meant as a regular expression. Its requests must be checked, not passed to a shorter path.
-        if let Some(start) = literal_start(&path.path).filter(|_| ingress.settings.has_access_rules()) {
-            return Some(Self::Start(normalize(start).into_owned()));
         }
         match path.path_type {
             _ if ingress.is_regex(path) => None,

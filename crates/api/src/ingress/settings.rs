@@ -196,6 +196,12 @@ impl Settings {
         self.denies_all || self.access != AccessRules::default()
     }
 
+    /// Returns true if some clients may be denied, whatever their rate.
+    pub fn restricts_clients(&self) -> bool {
+        let has_ranges = !self.access.allowed_sources.is_empty() || !self.access.denied_sources.is_empty();
+        self.denies_all || has_ranges || self.access.authenticates()
+    }
+
     fn parse(
         annotations: &BTreeMap<String, String>,
         kind: &str,

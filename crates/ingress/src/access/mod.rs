@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-const NOT_APPLICABLE: ErrorResponse = ErrorResponse::new(
+pub(crate) const NOT_APPLICABLE: ErrorResponse = ErrorResponse::new(
     StatusCode::FORBIDDEN,
     "an access rule cannot be applied; see the events of the Ingress or route",
 );
