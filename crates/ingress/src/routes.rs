@@ -20,7 +20,7 @@ use kybern_api::ingress::{
 use kybern_client::store::NamespacedName;
 use smol_str::SmolStr;
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum total [cost](PathRegex::cost) of the regular expressions for one request. It allows a path of 8 KiB on a
@@ -69,6 +69,22 @@ struct HostRoutes {
     redirects_www: bool,
     routes: Vec<Route>,
     default_target: Option<Arc<Target>>,
+}
+
+impl HostRoutes {
+    /// An undecrypted connection reaches all paths of its Service, so it must pass the access rules of all of them.
+    fn guard_passthrough(&mut self) {
+        let Some(own) = self.passthrough.take() else { return };
+        let targets = self.routes.iter().filter_map(|route| route.target.as_ref());
+        let guards =
+            targets.filter(|target| target.route.service == own.route.service).flat_map(|target| &target.guards);
+        let mut seen = HashSet::new();
+        self.passthrough = Some(Arc::new(Target {
+            guards: guards.filter(|guard| seen.insert(Arc::as_ptr(&guard.settings))).cloned().collect(),
+            failure: own.failure.clone(),
+            ..Target::new(own.backend.clone(), own.settings.clone())
+        }));
+    }
 }
 
 /// Regular expressions by their text. Invalid ones are None.
@@ -186,6 +202,7 @@ impl Table {
         }
         for host in table.hosts.values_mut().chain([&mut table.catch_all]) {
             host.routes.sort_by_key(|route| route.precedence);
+            host.guard_passthrough();
         }
         table.tls_secrets = certificates.by_host(&owners);
         table.owners = owners;
