@@ -159,7 +159,7 @@ impl Proxy {
         let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
         *matched_target = Some(target);
         target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
-        self.check_redirects(target, &request)?;
+        self.check_redirects(table, target, &request)?;
         let cors = target.settings.cors.as_deref().or_else(|| filters::cors(&target.filters));
         // Browsers send no credentials in a preflight request, so it is answered without authentication.
         let mut response = if cors.is_some() && cors::is_preflight(&request.head) {
@@ -224,9 +224,14 @@ impl Proxy {
     }
 
     /// Fails with the redirect that the annotations ask for.
-    fn check_redirects(&self, target: &Target, request: &ClientRequest<'_>) -> Result<(), ErrorResponse> {
+    fn check_redirects(
+        &self,
+        table: &Table,
+        target: &Target,
+        request: &ClientRequest<'_>,
+    ) -> Result<(), ErrorResponse> {
         let (settings, redirects) = (&target.settings, &target.settings.redirects);
-        let has_https = || settings.ssl_passthrough || self.certificates.find(&request.host).is_some();
+        let has_https = || is_passed_through(table, target, request) || self.certificates.find(&request.host).is_some();
         if !request.client.connection.tls && (redirects.force_https || (settings.ssl_redirect && has_https())) {
             let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
             return Err(ErrorResponse::redirect(
@@ -278,7 +283,9 @@ fn route<'a>(
         RouteMatch::Target(target, _) if peer.tls_namespace.as_ref().is_some_and(|own| *own != target.namespace) => {
             Err(MISDIRECTED)
         }
-        RouteMatch::Target(target, _) if peer.connection.tls && target.settings.ssl_passthrough => Err(MISDIRECTED),
+        RouteMatch::Target(target, _) if peer.connection.tls && is_passed_through(table, target, request) => {
+            Err(MISDIRECTED)
+        }
         RouteMatch::Target(target, path_regex) => Ok((canary::select(target, &request.head.headers), path_regex)),
         RouteMatch::NoService => {
             Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"))
@@ -286,6 +293,11 @@ fn route<'a>(
         RouteMatch::PathTooLong => Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long")),
         RouteMatch::NotFound => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path")),
     }
+}
+
+/// Passthrough needs a path of a named host. It has no effect on other rules.
+fn is_passed_through(table: &Table, target: &Target, request: &ClientRequest<'_>) -> bool {
+    target.settings.ssl_passthrough && table.passthrough(&request.host).is_some()
 }
 
 pub(crate) fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
