@@ -66,7 +66,12 @@ impl AccessRules {
             "auth-method" => self.auth_method = Some(values::one_of(value, &["GET", "HEAD", "POST"])?.into()),
             "auth-signin" => self.auth_signin = Some(Template::url(value)?),
             "auth-signin-redirect-param" => self.auth_signin_parameter = Some(values::token(value)?),
-            "auth-response-headers" => self.auth_response_headers = values::list(value, values::token)?,
+            "auth-response-headers" => {
+                // Each repetition of a name would copy the service's header once more.
+                self.auth_response_headers = values::list(&value.to_ascii_lowercase(), values::token)?;
+                self.auth_response_headers.sort();
+                self.auth_response_headers.dedup();
+            }
             _ => return Ok(false),
         }
         Ok(true)

@@ -406,6 +406,12 @@ mod tests {
     }
 
     #[test]
+    fn a_header_of_the_authentication_service_is_copied_once() {
+        let (settings, _) = read(&[("kybern.io/auth-response-headers", "X-A, x-b, x-a")]);
+        assert_eq!(settings.access.auth_response_headers, ["x-a", "x-b"]);
+    }
+
+    #[test]
     fn invalid_annotations_are_reported_and_ignored() {
         let (settings, problems) = read(&[
             ("kybern.io/proxy-body-size", "much"),
