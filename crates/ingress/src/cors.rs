@@ -10,6 +10,8 @@ use kybern_api::ingress::Cors;
 
 /// Gateway API's default for `maxAge`, in seconds.
 const DEFAULT_MAX_AGE: u32 = 5;
+/// Enough for a scheme, a DNS name and a port. An origin is compared with up to thousands of patterns.
+const MAX_ORIGIN_LENGTH: usize = 300;
 
 pub(crate) fn is_preflight(request: &request::Parts) -> bool {
     request.method == Method::OPTIONS
@@ -22,7 +24,7 @@ pub(crate) fn apply(cors: &Cors, request: &request::Parts, response: &mut Header
     response.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
     response.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
     response.append(VARY, HeaderValue::from_static("Origin"));
-    let Some(origin) = request.headers.get(ORIGIN) else { return };
+    let Some(origin) = request.headers.get(ORIGIN).filter(|origin| origin.len() <= MAX_ORIGIN_LENGTH) else { return };
     let text = origin.to_str().unwrap_or_default();
     let Some(pattern) = cors.allow_origins.iter().find(|pattern| origin_matches(pattern, text)) else { return };
     let is_wildcard = cors.keeps_wildcard && pattern == "*";
