@@ -62,7 +62,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         Access::to::<ConfigMap>(&["patch"]).named(&[CLAIMS_CONFIG_MAP.1]),
     ];
     writes.extend(KINDS.iter().map(|kind| access(format!("{}/status", kind.plural), &["patch"])));
-    let initial_keys = has_classes.then(|| key(CLASS_KEY)).into_iter().chain([key(HOSTS_KEY)]).collect();
+    // A server that has just started may not know the kinds yet. It would see no routes, and release their hosts.
+    let initial_keys = if has_classes { vec![key(CLASS_KEY), key(HOSTS_KEY)] } else { Vec::new() };
     ControllerDef { name: NAME, watches, writes, initial_keys, workers: 2, plan: Arc::new(plan) }
 }
 
@@ -138,4 +139,14 @@ fn plan_class(view: &View) -> Plan {
         plan.add_action(Action::Create { to, object, events: None });
     }
     plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_hosts_are_released_before_the_kinds_are_known() {
+        assert!(def(&ServedKinds::default()).initial_keys.is_empty());
+    }
 }
