@@ -265,6 +265,8 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         let is_idle = |name: &&str| rejected == RejectedWrites::All && !first_minute.contains_key(*name);
         // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
+        // The Gateway controller waits for its custom kinds, which this cluster lacks.
+        let writers = writers.filter(|name| *name != "gateway-controller");
         let idle_controllers: Vec<&str> = writers.filter(is_idle).collect();
         assert!(idle_controllers.is_empty(), "these controllers attempted no writes: {idle_controllers:?}");
         let second_minute = cluster.count_writes_for_a_minute().await;

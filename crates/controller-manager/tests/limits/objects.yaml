@@ -31,7 +31,6 @@
 - {kind: Pod, metadata: {name: scratch}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce]}}}}]}, status: {phase: Running}}
 - {kind: ConfigMap, metadata: {name: orphan, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: gone}]}}
 - {kind: Namespace, metadata: {name: old, deletionTimestamp: "2029-12-31T00:00:00Z"}, spec: {finalizers: [kubernetes]}}
-- {kind: ConfigMap, metadata: {name: kybern-gateway-hosts, namespace: kube-system}, data: {shop: gone.test}}
 - {kind: ConfigMap, metadata: {name: left, namespace: old}}
 - {kind: FlowSchema, apiVersion: flowcontrol.apiserver.k8s.io/v1, metadata: {name: a}, spec: {priorityLevelConfiguration: {name: l}}}
 - {kind: ClusterRole, apiVersion: rbac.authorization.k8s.io/v1, metadata: {name: view}, aggregationRule: {clusterRoleSelectors: [{matchLabels: {agg: view}}]}}
