@@ -192,11 +192,13 @@ impl Proxy {
         let protocol = headers::requested_upgrade(request.head.version, &request.head.headers);
         // This comes first, so that a client's `Connection` header cannot remove the headers that are added below.
         headers::prepare_request(&mut request.head, request.raw_host.as_ref(), request.client, protocol.as_ref());
+        let mut has_password = false;
         for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
-            Box::pin(guard.authenticate(request, &self.upstream)).await?;
+            Box::pin(guard.authenticate(request, &self.upstream, has_password)).await?;
+            has_password |= guard.settings.access.basic_auth;
         }
         // As in ingress-nginx, the backend does not get the password.
-        if target.guards.iter().any(|guard| guard.settings.access.basic_auth) {
+        if has_password {
             request.head.headers.remove(AUTHORIZATION);
         }
         if let Some(host) = &target.settings.upstream_host {

@@ -8,7 +8,7 @@ use crate::proxy::ErrorResponse;
 use crate::request::ClientRequest;
 use crate::target::Target;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, WWW_AUTHENTICATE};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, SET_COOKIE, WWW_AUTHENTICATE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use kybern_api::ingress::{AccessRules, AuthUrl};
@@ -32,11 +32,16 @@ pub(super) async fn authenticate(
     service: &Target,
     request: &mut ClientRequest<'_>,
     upstream: &Upstream,
+    hides_password: bool,
 ) -> Result<(), ErrorResponse> {
+    let mut service_headers = headers_for_service(url, request)?;
+    if hides_password {
+        service_headers.remove(AUTHORIZATION);
+    }
     let upstream_request = UpstreamRequest {
         target: service,
         method: &rules.auth_method.as_ref().and_then(|method| method.parse().ok()).unwrap_or(Method::GET),
-        headers: &headers_for_service(url, request)?,
+        headers: &service_headers,
         path: PathAndQuery::try_from(request.expand(&url.path)).map_err(|_| FAILED)?,
         body: SharedBody::from(Bytes::new()),
         is_client_tls: false,

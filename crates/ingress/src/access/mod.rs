@@ -52,11 +52,13 @@ impl Guard {
         Ok(())
     }
 
-    /// Authenticates a request that has passed [`Self::check_client`].
+    /// Authenticates a request that has passed [`Self::check_client`]. `hides_password` keeps the password for an
+    /// earlier guard from this one's service, which may belong to another tenant.
     pub(crate) async fn authenticate(
         &self,
         request: &mut ClientRequest<'_>,
         upstream: &Upstream,
+        hides_password: bool,
     ) -> Result<(), ErrorResponse> {
         let rules = &self.settings.access;
         external::remove_identity_headers(rules, &mut request.head.headers);
@@ -71,6 +73,7 @@ impl Guard {
             }
         }
         let Some(url) = &rules.auth_url else { return Ok(()) };
-        external::authenticate(rules, url, self.auth_service.as_ref().ok_or(NOT_APPLICABLE)?, request, upstream).await
+        let service = self.auth_service.as_ref().ok_or(NOT_APPLICABLE)?;
+        external::authenticate(rules, url, service, request, upstream, hides_password).await
     }
 }
