@@ -49,6 +49,18 @@ impl ServiceInfo {
         self.port_name(port, protocol.transport()) == Some(&protocol.port_name(port))
     }
 
+    /// Returns true if the Service's addresses are from a pool.
+    pub fn has_pool_address(&self) -> bool {
+        let is_announced =
+            |condition: &Value| condition["type"] == ANNOUNCED_CONDITION && condition["status"] == "True";
+        list(&self.status, "conditions").iter().any(is_announced)
+    }
+
+    /// Returns the addresses of the Service's load balancer.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        list(&self.status, "loadBalancer.ingress").iter().filter_map(|entry| text(entry, "ip").parse().ok()).collect()
+    }
+
     pub(crate) fn port_name(&self, number: u16, transport: &str) -> Option<&str> {
         self.spec
             .ports
@@ -119,11 +131,7 @@ impl Gateway<'_> {
 
     /// Returns true if the Gateway's Service has an address from a pool.
     pub fn has_pool_address(&self, cluster: &mut dyn Cluster) -> bool {
-        let is_announced =
-            |condition: &Value| condition["type"] == ANNOUNCED_CONDITION && condition["status"] == "True";
-        cluster
-            .service(&name(&self.object.header.name))
-            .is_some_and(|service| list(&service.status, "conditions").iter().any(is_announced))
+        cluster.service(&name(&self.object.header.name)).is_some_and(|service| service.has_pool_address())
     }
 
     /// Returns the addresses from the Gateway's Service.
@@ -139,8 +147,7 @@ impl Gateway<'_> {
         if !service.belongs_to_gateway {
             return Err(problem("NoResources", "exists for another purpose; give the Gateway another name"));
         }
-        let entries = list(&service.status, "loadBalancer.ingress");
-        let mut ips: Vec<IpAddr> = entries.iter().filter_map(|entry| text(entry, "ip").parse().ok()).collect();
+        let mut ips = service.addresses();
         let requested = requested_addresses(&self.object.spec);
         if !requested.is_empty() {
             let find = |wanted: &&str| {

@@ -18,6 +18,7 @@ use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, Extract, ExtractFn, Item, NamespacedName, SLICES_BY_SERVICE, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::Writer;
+use kybern_gateway::service::ServiceInfo;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use smol_str::SmolStr;
@@ -238,11 +239,12 @@ impl Controller {
         let name = NamespacedName::of(&item.object);
         self.resolver.update_endpoints(&name);
         let is_referenced = self.resolver.gateway.services.remove(&name).is_some();
-        let has_new_role = match delta.new.is_some() && is_gateway_service(&item.object.metadata) {
+        let is_for_gateway = delta.new.is_some() && is_gateway_service(&item.object.metadata);
+        let has_new_role = match is_for_gateway {
             true => self.gateway_services.insert(name),
             false => self.gateway_services.remove(&name),
         };
-        is_referenced || has_new_role
+        is_referenced || is_for_gateway || has_new_role
     }
 
     /// Updates the endpoints of a slice's Service. The table never depends on them, so this returns false.
@@ -319,8 +321,9 @@ impl Controller {
                 let watches = self
                     .gateway_watches
                     .get_or_insert_with(|| GatewayWatches::start(self.client.clone(), self.changed.clone()));
-                table.gateways =
-                    gateway::build(watches, &mut self.resolver, self.config, &node_addresses(&node.object));
+                let node_ips = node_addresses(&node.object);
+                table.gateways = gateway::build(watches, &mut self.resolver, self.config, &node_ips);
+                table.gateways.pool_addresses = self.pool_addresses(&node_ips);
                 sockets.extend(&table.gateways.sockets);
             }
             None => (self.gateway_watches, self.resolver.gateway) = Default::default(),
@@ -332,6 +335,14 @@ impl Controller {
             .map(|(host, names)| (host.clone(), names.iter().find_map(|name| secrets.certificate(name))))
             .collect();
         ProxyState { table, certificates, sockets }
+    }
+
+    /// Reads the Gateways' pool addresses from their Services, which are known before the Gateways are.
+    fn pool_addresses(&self, node_ips: &[IpAddr]) -> HashSet<IpAddr> {
+        let items = self.gateway_services.iter().filter_map(|name| self.resolver.services.get(name));
+        let services = items.map(|item| ServiceInfo::from_object(&item.object)).filter(ServiceInfo::has_pool_address);
+        // A pool may overlap with the nodes' addresses, which must keep serving Ingresses.
+        services.flat_map(|service| service.addresses()).filter(|ip| !node_ips.contains(ip)).collect()
     }
 
     fn watch_endpoints(&mut self, is_needed: bool) {

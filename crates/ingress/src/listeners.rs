@@ -197,7 +197,8 @@ impl ConnectionServer {
         let protocol = gateway_protocol.or(self.role.protocol());
         let mut info =
             ClientInfo::new(ClientConnection { client, port: local.port(), tls: protocol == Some(PortProtocol::Tls) });
-        (info.local, info.reaches_ingresses) = (Some(local), self.role.protocol().is_some());
+        let is_pool_address = self.proxy.routes().gateways.pool_addresses.contains(&local.ip());
+        (info.local, info.reaches_ingresses) = (Some(local), self.role.protocol().is_some() && !is_pool_address);
         match protocol {
             Some(PortProtocol::Tls) => Box::pin(self.serve_tls(stream, info)).await?,
             Some(PortProtocol::Http) if gateway_protocol.is_some() && self.is_http2(&stream).await? => {

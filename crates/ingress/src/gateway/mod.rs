@@ -25,7 +25,7 @@ use matching::RequestMatcher;
 use rustls::ServerConfig;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub(crate) const NO_ROUTE: ErrorResponse = ErrorResponse::new(StatusCode::NOT_FOUND, "no route matches this request");
@@ -37,6 +37,8 @@ pub(crate) struct GatewayTable {
     pub(crate) udp: HashMap<SocketAddr, Arc<GatewayPort>>,
     /// The sockets that receive the ports' traffic.
     pub(crate) sockets: HashSet<(SocketAddr, PortRole)>,
+    /// The addresses that Gateways have from pools. Ingresses are not served on them.
+    pub(crate) pool_addresses: HashSet<IpAddr>,
     routes: Vec<Arc<Route>>,
 }
 

@@ -67,6 +67,7 @@ impl Cluster {
         };
         cluster.apply("Node", "/n1", json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}})).await;
         cluster.apply("IngressClass", "/kybern", json!({"spec": {"controller": "kybern.io/ingress"}})).await;
+        cluster.variables.push(("%node%".into(), ip.to_string()));
         cluster.variables.push(("%pool%".into(), cluster.pool_ip.to_string()));
         cluster.apply("GatewayClass", "/kybern", json!({"spec": {"controllerName": "kybern.io/gateway"}})).await;
         for name in ["a", "b", "c", "auth"] {
