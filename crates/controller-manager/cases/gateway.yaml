@@ -54,6 +54,13 @@ cases:
     with: {Service gateway-g: {metadata: {labels: null, ownerReferences: null}}}
     want: []
   - {name: routes claim their hosts, key: "hosts ", want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n"}}}]}
+  - name: a rejected listener keeps its hosts, and gains none
+    key: "hosts "
+    objects: [{kind: ConfigMap, metadata: {name: kybern-ingress-hosts, namespace: kube-system}, data: {ns: a.test}}]
+    with:
+      Gateway g: {spec: {listeners: [{name: web, protocol: HTTP, port: 22}]}}
+      HTTPRoute r: {spec: {hostnames: [a.test, new.test]}}
+    want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n"}}}]
   - name: statuses are written
     key: "status "
     want:

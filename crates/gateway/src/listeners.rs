@@ -136,6 +136,11 @@ impl<'a> Listener<'a> {
         }
     }
 
+    /// Returns true if the listener has its port and host name.
+    pub fn is_accepted(&self) -> bool {
+        self.rejection.is_none()
+    }
+
     /// Returns the problem if the listener has lost against another one.
     pub(crate) fn conflict(&self) -> Option<&Problem> {
         self.rejection.as_ref().filter(|problem| problem.reason.ends_with("Conflict"))

@@ -64,7 +64,8 @@ impl HostRecord {
             })
         })
     }
-    fn lists(&self, namespace: &str, host: &str) -> bool {
+    /// Returns true if the record gives a host to a namespace.
+    pub fn lists(&self, namespace: &str, host: &str) -> bool {
         self.0.get(namespace).is_some_and(|hosts| hosts.contains(host))
     }
 }

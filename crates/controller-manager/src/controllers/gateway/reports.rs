@@ -42,9 +42,17 @@ pub(super) fn event_reference(object: &Header) -> ObjectReference {
 
 /// Returns the hosts that routes have on the nodes' addresses, where they compete with Ingresses.
 fn shared_hosts<'a>(model: &Model<'a>, cluster: &mut ClusterView<'_>) -> Vec<(&'a Header, SmolStr)> {
+    let record = host_record::read(cluster.view).unwrap_or_default();
     let gateways = model.gateways.iter().filter(|gateway| !gateway.has_pool_address(cluster));
-    let routes = gateways.flat_map(|gateway| gateway.accepted_listeners()).flat_map(|listener| &listener.routes);
-    let hosts = BTreeSet::from_iter(routes.flat_map(|(index, hosts)| hosts.iter().map(|host| (*index, *host))));
+    let mut hosts = BTreeSet::<(usize, &str)>::new();
+    for listener in gateways.flat_map(|gateway| &gateway.listeners) {
+        for (index, names) in &listener.routes {
+            let namespace = &model.routes[*index].object.header.name.namespace;
+            // A rejection may be brief, so the listener keeps the hosts that it has. It gains no new ones.
+            let claimed = names.iter().filter(|host| listener.is_accepted() || record.lists(namespace, host));
+            hosts.extend(claimed.map(|host| (*index, *host)));
+        }
+    }
     hosts
         .into_iter()
         .filter(|(_, host)| !host.is_empty())
