@@ -222,7 +222,7 @@ impl Table {
         let port = self.gateways.tcp.get(&peer.local?)?;
         let is_for_gateway = !port.is_shared
             || match self.owners.owner_of(host) {
-                Some(owner) => !owner.is_ingress(),
+                Some(owner) => !owner.is_ingress() && port.may_serve(host, &owner.namespace),
                 None => self.is_empty() || port.first_rule(host).is_some(),
             };
         is_for_gateway.then_some(port)

@@ -22,7 +22,7 @@ use kybern_gateway::{self as model, Cluster, Gateway, Model, Policy, PortProtoco
 use kybern_json::json;
 use rustls::{RootCertStore, ServerConfig};
 use smol_str::SmolStr;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,7 +164,8 @@ impl Builder<'_> {
         let gateway = json!({
             "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "namespace": namespace, "name": name, "uid": uid,
         });
-        GatewayPort { gateway, protocol, is_shared, listeners }
+        let entrusted_hosts = if is_shared { hosts_entrusted_to(namespace, model) } else { HashMap::new() };
+        GatewayPort { gateway, protocol, is_shared, entrusted_hosts, listeners }
     }
 
     fn listener(
@@ -334,6 +335,20 @@ impl Builder<'_> {
                 .get_or_create(namespace, || Semaphore::new(MAX_MIRRORED_REQUESTS)),
         }
     }
+}
+
+/// Returns, for each namespace, the keys of the hosts that its routes have on the Gateways in `namespace`. All their
+/// listeners count, so that one route on port 80 can redirect the hosts that tenants have on port 443.
+fn hosts_entrusted_to(namespace: &SmolStr, model: &Model<'_>) -> HashMap<SmolStr, HashSet<SmolStr>> {
+    let mut keys = HashMap::<SmolStr, HashSet<SmolStr>>::new();
+    // The empty key matches all hosts.
+    keys.entry(namespace.clone()).or_default().insert(SmolStr::default());
+    let gateways = model.gateways.iter().filter(|gateway| gateway.object.header.name.namespace == *namespace);
+    for (index, hosts) in gateways.flat_map(|gateway| &gateway.listeners).flat_map(|listener| &listener.routes) {
+        let owner = model.routes[*index].object.header.name.namespace.clone();
+        keys.entry(owner).or_default().extend(hosts.iter().map(|host| SmolStr::new(hostname::key(host))));
+    }
+    keys
 }
 
 fn first_path(rule: &spec::Rule) -> &str {

@@ -56,6 +56,8 @@ pub(crate) struct GatewayPort {
     pub(crate) protocol: PortProtocol,
     /// True if Ingresses are served on the same addresses and port.
     pub(crate) is_shared: bool,
+    /// On a shared port, the keys of the host names that each namespace lets the Gateway serve.
+    entrusted_hosts: HashMap<SmolStr, HashSet<SmolStr>>,
     /// By the key of their host name.
     listeners: HashMap<SmolStr, Listener>,
 }
@@ -100,6 +102,11 @@ impl Rule {
 }
 
 impl GatewayPort {
+    /// Returns true if the namespace that owns a host lets this shared port serve it.
+    pub(crate) fn may_serve(&self, host: &str, owner: &str) -> bool {
+        self.entrusted_hosts.get(owner).is_some_and(|keys| lookup_keys(host).any(|key| keys.contains(key)))
+    }
+
     pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
         lookup_keys(host).find_map(|key| self.listeners.get(key))
     }
