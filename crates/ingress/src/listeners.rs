@@ -28,8 +28,10 @@ use tokio_util::task::TaskTracker;
 
 /// Maximum number of open connections on a socket. Additional connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 8192;
+/// Maximum number of tunnels on a socket of the Ingresses, so that they leave room for HTTP.
+const MAX_SHARED_TUNNELS: usize = MAX_CONNECTIONS / 2;
 const LISTEN_BACKLOG: i32 = 1024;
-/// Idle time after which the kernel checks that a client still exists. Tunnels have no other timeout.
+/// Idle time after which the kernel checks that a client still exists.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(120);
 /// Timeout for a TLS handshake, and for each step before it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +131,10 @@ impl Listener {
         Box::pin(self.serve_until_cancelled(proxy, tls, cancel))
     }
     async fn serve_until_cancelled(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
-        let (server, tracker) = (ConnectionServer { proxy, tls, role: self.role, cancel }, TaskTracker::new());
+        let max_tunnels = if self.role.protocol().is_some() { MAX_SHARED_TUNNELS } else { MAX_CONNECTIONS };
+        let tunnel_permits = Arc::new(Semaphore::new(max_tunnels));
+        let server = ConnectionServer { proxy, tls, role: self.role, tunnel_permits, cancel };
+        let tracker = TaskTracker::new();
         server.cancel.run_until_cancelled(server.accept_connections(self.socket, &tracker)).await;
         tracker.close();
         tracker.wait().await;
@@ -148,6 +153,7 @@ struct ConnectionServer {
     /// The TLS configuration for the hosts of Ingresses.
     tls: Arc<ServerConfig>,
     role: PortRole,
+    tunnel_permits: Arc<Semaphore>,
     cancel: CancellationToken,
 }
 
@@ -231,6 +237,8 @@ impl ConnectionServer {
         target: Arc<Target>,
         may_encrypt: bool,
     ) -> io::Result<()> {
+        let _permit =
+            self.tunnel_permits.try_acquire().map_err(|_| io::Error::other("the port has too many tunnels"))?;
         self.unless_stopped(Box::pin(tunnel::forward(stream, info.connection.client, &target, may_encrypt))).await
     }
 
