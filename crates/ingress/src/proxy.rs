@@ -159,7 +159,7 @@ impl Proxy {
         let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
         *matched_target = Some(target);
         target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
-        self.check_redirects(target, &request)?;
+        self.check_redirects(table, target, &request)?;
         let cors = target.settings.cors.as_deref().or_else(|| filters::cors(&target.filters));
         // Browsers send no credentials in a preflight request, so it is answered without authentication.
         let mut response = if cors.is_some() && cors::is_preflight(&request.head) {
@@ -192,11 +192,13 @@ impl Proxy {
         let protocol = headers::requested_upgrade(request.head.version, &request.head.headers);
         // This comes first, so that a client's `Connection` header cannot remove the headers that are added below.
         headers::prepare_request(&mut request.head, request.raw_host.as_ref(), request.client, protocol.as_ref());
+        let mut has_password = false;
         for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
-            Box::pin(guard.authenticate(request, &self.upstream)).await?;
+            Box::pin(guard.authenticate(request, &self.upstream, has_password)).await?;
+            has_password |= guard.settings.access.basic_auth;
         }
         // As in ingress-nginx, the backend does not get the password.
-        if target.guards.iter().any(|guard| guard.settings.access.basic_auth) {
+        if has_password {
             request.head.headers.remove(AUTHORIZATION);
         }
         if let Some(host) = &target.settings.upstream_host {
@@ -224,9 +226,14 @@ impl Proxy {
     }
 
     /// Fails with the redirect that the annotations ask for.
-    fn check_redirects(&self, target: &Target, request: &ClientRequest<'_>) -> Result<(), ErrorResponse> {
+    fn check_redirects(
+        &self,
+        table: &Table,
+        target: &Target,
+        request: &ClientRequest<'_>,
+    ) -> Result<(), ErrorResponse> {
         let (settings, redirects) = (&target.settings, &target.settings.redirects);
-        let has_https = || settings.ssl_passthrough || self.certificates.find(&request.host).is_some();
+        let has_https = || is_passed_through(table, target, request) || self.certificates.find(&request.host).is_some();
         if !request.client.connection.tls && (redirects.force_https || (settings.ssl_redirect && has_https())) {
             let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
             return Err(ErrorResponse::redirect(
@@ -278,7 +285,9 @@ fn route<'a>(
         RouteMatch::Target(target, _) if peer.tls_namespace.as_ref().is_some_and(|own| *own != target.namespace) => {
             Err(MISDIRECTED)
         }
-        RouteMatch::Target(target, _) if peer.connection.tls && target.settings.ssl_passthrough => Err(MISDIRECTED),
+        RouteMatch::Target(target, _) if peer.connection.tls && is_passed_through(table, target, request) => {
+            Err(MISDIRECTED)
+        }
         RouteMatch::Target(target, path_regex) => Ok((canary::select(target, &request.head.headers), path_regex)),
         RouteMatch::NoService => {
             Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"))
@@ -286,6 +295,11 @@ fn route<'a>(
         RouteMatch::PathTooLong => Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long")),
         RouteMatch::NotFound => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path")),
     }
+}
+
+/// Passthrough needs a path of a named host. It has no effect on other rules.
+fn is_passed_through(table: &Table, target: &Target, request: &ClientRequest<'_>) -> bool {
+    target.settings.ssl_passthrough && table.passthrough(&request.host).is_some()
 }
 
 pub(crate) fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {

@@ -196,6 +196,12 @@ impl Settings {
         self.denies_all || self.access != AccessRules::default()
     }
 
+    /// Returns true if some clients may be denied, whatever their rate.
+    pub fn restricts_clients(&self) -> bool {
+        let has_ranges = !self.access.allowed_sources.is_empty() || !self.access.denied_sources.is_empty();
+        self.denies_all || has_ranges || self.access.authenticates()
+    }
+
     fn parse(
         annotations: &BTreeMap<String, String>,
         kind: &str,
@@ -397,6 +403,12 @@ mod tests {
                 "{problems:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_header_of_the_authentication_service_is_copied_once() {
+        let (settings, _) = read(&[("kybern.io/auth-response-headers", "X-A, x-b, x-a")]);
+        assert_eq!(settings.access.auth_response_headers, ["x-a", "x-b"]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use matching::RequestMatcher;
 use rustls::ServerConfig;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub(crate) const NO_ROUTE: ErrorResponse = ErrorResponse::new(StatusCode::NOT_FOUND, "no route matches this request");
@@ -37,6 +37,8 @@ pub(crate) struct GatewayTable {
     pub(crate) udp: HashMap<SocketAddr, Arc<GatewayPort>>,
     /// The sockets that receive the ports' traffic.
     pub(crate) sockets: HashSet<(SocketAddr, PortRole)>,
+    /// The addresses that Gateways have from pools. Ingresses are not served on them.
+    pub(crate) pool_addresses: HashSet<IpAddr>,
     routes: Vec<Arc<Route>>,
 }
 
@@ -54,6 +56,8 @@ pub(crate) struct GatewayPort {
     pub(crate) protocol: PortProtocol,
     /// True if Ingresses are served on the same addresses and port.
     pub(crate) is_shared: bool,
+    /// On a shared port, the keys of the host names that each namespace lets the Gateway serve.
+    entrusted_hosts: HashMap<SmolStr, HashSet<SmolStr>>,
     /// By the key of their host name.
     listeners: HashMap<SmolStr, Listener>,
 }
@@ -98,6 +102,11 @@ impl Rule {
 }
 
 impl GatewayPort {
+    /// Returns true if the namespace that owns a host lets this shared port serve it.
+    pub(crate) fn may_serve(&self, host: &str, owner: &str) -> bool {
+        self.entrusted_hosts.get(owner).is_some_and(|keys| lookup_keys(host).any(|key| keys.contains(key)))
+    }
+
     pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
         lookup_keys(host).find_map(|key| self.listeners.get(key))
     }
