@@ -92,7 +92,7 @@ fn errors_are_one_line_with_the_remedy() {
         ),
         (
             &["server", "--node-ip", "192.0.2.1", "--disable", "ingres"],
-            "must be one of ingress, image-sharing, servicelb, local-storage",
+            "must be one of ingress, gateway, image-sharing, servicelb, local-storage",
         ),
     ];
     for (arguments, expected) in cases {
