@@ -23,7 +23,8 @@ const API_KEYS: [&str; 11] = [
 ];
 /// The names that `--disable` accepts everywhere, but that have an effect only on agents, and only on servers.
 const AGENT_COMPONENTS: [&str; 1] = ["image-sharing"];
-const SERVER_COMPONENTS: [&str; 4] = ["coredns", "local-storage", "metrics-server", "servicelb"];
+const SERVER_COMPONENTS: [&str; 6] =
+    ["coredns", "gateway", "helm-controller", "local-storage", "metrics-server", "servicelb"];
 
 /// Returns the warnings for a server. `args` has the merged settings, and `path` is the configuration file.
 pub(super) fn server_warnings(args: &ServerArgs, file: &ConfigFile, path: &Path) -> Result<Vec<String>> {
