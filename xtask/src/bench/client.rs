@@ -29,7 +29,7 @@ pub(crate) struct ApiClient {
     servers: Vec<String>,
     port: u16,
     /// The `Authorization` header, for a client without a certificate.
-    authorization: Option<String>,
+    pub(super) authorization: Option<String>,
 }
 
 /// A connection to one server.

@@ -53,7 +53,9 @@ impl EventCounter {
     /// Opens a watch on server number `i`. The watch must not have any events until this function has returned.
     pub(super) async fn open(api: &ApiClient, i: usize, path: &str) -> Result<Self> {
         let mut tls = api.connect_with_secret_extraction(i).await?;
-        tls.write_all(format!("GET {path} HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n").as_bytes()).await?;
+        let token = api.authorization.as_ref().map(|value| format!("authorization: {value}\r\n")).unwrap_or_default();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: bench\r\n{token}connection: close\r\n\r\n");
+        tls.write_all(request.as_bytes()).await?;
         tls.flush().await?;
         let mut head = Vec::with_capacity(4096);
         while !head.ends_with(b"\r\n\r\n") && tls.read_buf(&mut head).await? > 0 {}
