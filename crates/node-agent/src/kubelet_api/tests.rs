@@ -71,7 +71,7 @@ struct RevocationLister(String);
 impl Lister for RevocationLister {
     fn get(&self, _: &str, resource: &str, _: &str, _: &str) -> Option<Object> {
         let bytes = json!({ "data": { self.0.as_str(): "leaked" } }).to_string().into();
-        (resource == "configmaps").then(|| Object { metadata: Arc::default(), revision: 1, bytes: bytes.into() })
+        (resource == "configmaps").then(|| Object { metadata: Arc::default(), revision: 1, bytes })
     }
     fn list(&self, _: &str, _: &str, _: Option<&str>) -> Vec<Object> {
         Vec::new()

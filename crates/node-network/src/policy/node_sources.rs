@@ -49,7 +49,7 @@ mod tests {
         let addresses = ["192.0.2.7", "2001:db8::7"].map(|address| json!({"type": "InternalIP", "address": address}));
         let spec = json!({"podCIDR": "10.42.3.0/24", "podCIDRs": ["10.42.3.0/24", "fd42:0:0:3::/64"]});
         let bytes = json!({"spec": spec, "status": {"addresses": addresses}}).to_string().into();
-        let pairs = overlay_sources(&Object { metadata: Default::default(), revision: 1, bytes: bytes.into() });
+        let pairs = overlay_sources(&Object { metadata: Default::default(), revision: 1, bytes });
         let sources = NodeSources(pairs.into_iter().collect());
         let within = |cidr: &str| -> Vec<String> {
             sources.within(cidr.parse().unwrap()).map(|(_, source)| source.to_string()).collect()
