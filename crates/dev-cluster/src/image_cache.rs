@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 /// The interval between checks for new layers, and the timeout for adding those of one node.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How long a layer is kept after it was last seen on a node.
+/// Retention period of a cached layer, counted from when a node last had it.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Returns the cache's directory. Its name is not a valid name for a cluster.

@@ -30,9 +30,9 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::sync::CancellationToken;
 
-/// How long the proxy waits for its ConfigMaps when it starts. Servers of older releases do not let it read them.
+/// Timeout for reading the ConfigMaps at startup. Servers of older releases do not let the proxy read them.
 const CONFIG_MAP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a new table waits for the Secrets that it needs, so that a host can change its Secret without a gap.
+/// Timeout for loading the Secrets of a new table. The wait lets a host change its Secret without a gap.
 const NEW_SECRET_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The API clients and informers that the proxy reads from.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, timeout};
 
-/// How long addresses are used. The system's resolver does not tell their TTL.
+/// Cache lifetime of resolved addresses. The system's resolver does not tell their TTL.
 const CACHE_TIME: Duration = Duration::from_secs(30);
-/// How long a request waits for a lookup, and how long a failure is cached.
+/// Timeout for a DNS lookup, and the cache lifetime of a failed one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Each lookup blocks a thread.
 static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(16);

@@ -15,7 +15,7 @@ use tokio_util::io::InspectReader;
 const MAX_HELLO_BYTES: usize = 64 << 10;
 /// Maximum number of endpoints that are tried for a connection.
 const MAX_ATTEMPTS: usize = 3;
-/// How long a tunnel may carry no data. This is Envoy's default.
+/// Idle timeout of a tunnel. This is Envoy's default.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The same, after one side has finished sending.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ pub(crate) async fn forward(
     Err(error)
 }
 
-/// What the two sides of a tunnel have sent.
+/// The activity of a tunnel, from which its timeouts are decided.
 #[derive(Default)]
 struct Activity {
     has_read: AtomicBool,

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 /// Maximum length of the `Authorization` header. The time for an MD5 hash grows with the password.
 const MAX_HEADER_LENGTH: usize = 1024;
-/// How long a request waits for its password to be hashed.
+/// Timeout for checking the password of a request.
 const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps password guessing from using more than one core.
 static HASH_PERMITS: Semaphore = Semaphore::const_new(1);
