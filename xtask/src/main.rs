@@ -76,6 +76,9 @@ enum Task {
         /// Path of etcd for `versus`, `control-plane` and `envtest` [default: Debian's]
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
+        /// Path of Traefik for `network` and `gateway`
+        #[arg(long, value_name = "PATH")]
+        traefik: Option<PathBuf>,
     },
     /// Run the API cases and generated sequences of writes against a real kube-apiserver, and list the differences
     Compare(compare::CompareArgs),
@@ -135,7 +138,8 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::Idle, .. } => bench::idle(),
         Task::Bench { case: bench::Case::Node, .. } => bench::node(),
         Task::Bench { case: bench::Case::Identity, .. } => bench::identity(),
-        Task::Bench { case: bench::Case::Network, .. } => bench::network(),
+        Task::Bench { case: bench::Case::Network, traefik, .. } => bench::network(traefik),
+        Task::Bench { case: bench::Case::Gateway, traefik, .. } => bench::gateway(traefik),
         Task::Bench { case: bench::Case::Overload, .. } => bench::overload(),
         Task::Bench { case: bench::Case::LargeRequests, .. } => bench::large_requests(),
         Task::Bench { case: bench::Case::Extend, seconds, .. } => bench::extend(seconds),

@@ -167,6 +167,11 @@ impl Connection {
         Ok(Self { sender, host: host.to_owned(), authorization: None })
     }
 
+    /// Sets the host that later requests name.
+    pub(super) fn set_host(&mut self, host: String) {
+        self.host = host;
+    }
+
     /// Returns true if the server has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
         match &self.sender {

@@ -77,6 +77,8 @@ pub enum Case {
     Identity,
     /// Services, DNS, Ingress and pod traffic, compared with plain network links and direct requests to the backend
     Network,
+    /// Only the last part of `network`: Gateways, compared with Traefik
+    Gateway,
     /// Ten times as many clients as the API has capacity for, and the effect on node Leases and leader election
     Overload,
     /// CPU time and memory for the most expensive requests of the maximum size
@@ -190,10 +192,20 @@ pub fn identity() -> Result<()> {
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
-pub fn network() -> Result<()> {
+pub fn network(traefik: Option<PathBuf>) -> Result<()> {
     let cluster = Cluster::create(1, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
-    network::run(&runtime()?, &cluster, &api)
+    network::run(&runtime()?, &cluster, &api)?;
+    drop(cluster);
+    gateway(traefik)
+}
+
+/// Measures Gateways, and compares them with the program `traefik`.
+///
+/// # Errors
+/// Fails if a cluster cannot be created or a request is rejected.
+pub fn gateway(traefik: Option<PathBuf>) -> Result<()> {
+    runtime()?.block_on(network::gateway::run(traefik.as_deref()))
 }
 
 /// Measures three servers with many simulated nodes. `pods` is the number of pods that are already running when the

@@ -5,12 +5,11 @@ use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
 use super::super::{median, median_of, print_row, process};
 use super::speed::{MEASUREMENT_SECONDS, ROUNDS, SYNC_WAIT};
-use super::testbed::{NODE, Testbed};
+use super::testbed::{NODE, Testbed, command_on_node, node_address};
 use super::{ChildGuard, agent_pid, number_field, run_traffic, spawn};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use std::path::Path;
-use std::process::Command;
 
 const HOST: &str = "page.test";
 /// The path at which Debian's package installs HAProxy.
@@ -18,20 +17,19 @@ const HAPROXY: &str = "/usr/sbin/haproxy";
 const HAPROXY_PORT: u16 = 8081;
 
 /// One measurement of a proxy.
-struct Run {
+pub(super) struct Run {
     /// Requests per second.
-    rate: f64,
+    pub(super) rate: f64,
     /// The proxy's CPU time per request, in microseconds.
-    cpu_us: f64,
+    pub(super) cpu_us: f64,
 }
 
 /// Measures requests for a web page, sent directly to the backend, through the node's Ingress proxy, and through
 /// HAProxy. The three alternate.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let backend_address = format!("{}:8080", testbed.same_node_pod.address);
-    // The address of the node under test ends in 21.
-    let network = cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network);
-    let (proxy_address, haproxy_address) = (format!("{network}.21:80"), format!("{network}.21:{HAPROXY_PORT}"));
+    let node = node_address(cluster);
+    let (proxy_address, haproxy_address) = (format!("{node}:80"), format!("{node}:{HAPROXY_PORT}"));
     let haproxy = Path::new(HAPROXY).exists().then(|| start_haproxy(&haproxy_address, &backend_address)).transpose()?;
     create_ingress(api).await?;
     tokio::time::sleep(SYNC_WAIT).await;
@@ -93,11 +91,9 @@ fn start_haproxy(address: &str, backend_address: &str) -> Result<ChildGuard> {
     );
     let config_file = Cluster::data_dir(NODE).join("haproxy.cfg");
     std::fs::write(&config_file, config).with_context(|| config_file.display().to_string())?;
-    let netns = Cluster::netns(NODE);
-    let mut command = Command::new("ip");
-    // `ip` replaces itself with HAProxy, which `-db` keeps in the foreground, so the child's process ID is HAProxy's.
-    command.args(["netns", "exec"]).arg(netns.file_name().context("a name")?);
-    command.args([HAPROXY, "-db", "-f"]).arg(config_file);
+    let mut command = command_on_node(Path::new(HAPROXY));
+    // `-db` keeps HAProxy in the foreground.
+    command.args(["-db", "-f"]).arg(config_file);
     spawn(command)
 }
 
@@ -108,7 +104,7 @@ fn get(cluster: &Cluster, address: &str, extra_args: &[&str]) -> Result<Value> {
 }
 
 /// Measures the proxy that listens on `address` and has the process ID `pid`.
-fn measure_proxy(cluster: &Cluster, address: &str, pid: u32) -> Result<Run> {
+pub(super) fn measure_proxy(cluster: &Cluster, address: &str, pid: u32) -> Result<Run> {
     let cpu_before = process::cpu_seconds(pid);
     let rate = number_field(&get(cluster, address, &[])?, "rate");
     let cpu_seconds = process::cpu_seconds(pid) - cpu_before;

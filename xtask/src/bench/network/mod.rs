@@ -1,6 +1,7 @@
 //! Benchmarks the pod network. Each result is compared with a baseline from the same run. The machine may be busy with
 //! other work, so only ratios and per-process CPU times are meaningful.
 
+pub(super) mod gateway;
 mod ingress;
 mod services;
 mod speed;
@@ -12,7 +13,7 @@ use super::process;
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::process::{Child, Command, Stdio};
-use testbed::Testbed;
+use testbed::{Endpoint, Testbed};
 use tokio::runtime::Runtime;
 
 /// Runs all measurements in order.
@@ -21,7 +22,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     println!("\npod traffic vs. plain links (ratios by CPU time)");
     speed::measure_pods(cluster, &testbed)?;
     runtime.block_on(speed::measure_policies(cluster, api, &testbed))?;
-    let _web_server = start_web_server(cluster, &testbed)?;
+    let _web_server = start_web_server(cluster, &testbed.same_node_pod)?;
     println!("\nService rules in one node's kernel");
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
@@ -32,15 +33,15 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
 /// Creates Services, and sends DNS queries and Ingress requests, as part of the training workload.
 pub(crate) fn train(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let testbed = runtime.block_on(Testbed::create(cluster, api))?;
-    let _web_server = start_web_server(cluster, &testbed)?;
+    let _web_server = start_web_server(cluster, &testbed.same_node_pod)?;
     runtime.block_on(services::train(api, &testbed))?;
     speed::measure_dns(cluster, &testbed)?;
     runtime.block_on(ingress::run(cluster, api, &testbed))
 }
 
-fn start_web_server(cluster: &Cluster, testbed: &Testbed) -> Result<ChildGuard> {
+fn start_web_server(cluster: &Cluster, pod: &Endpoint) -> Result<ChildGuard> {
     let mut command = cluster.kybern_command();
-    command.args(["bench", "traffic", "page", &testbed.same_node_pod.netns, "0.0.0.0:8080"]);
+    command.args(["bench", "traffic", "page", &pod.netns, "0.0.0.0:8080"]);
     spawn(command)
 }
 

@@ -60,7 +60,7 @@ impl Client {
 }
 
 /// Returns a Service without a selector, and an EndpointSlice with these addresses.
-fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
+pub(super) fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
     let endpoints: Vec<Value> = addresses.iter().map(|a| json!({"addresses": [a]})).collect();
     let labels = json!({"kubernetes.io/service-name": name});
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",

@@ -5,6 +5,7 @@ use super::super::cluster::Cluster;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::path::Path;
 use std::process::Command;
 
 /// The node under test.
@@ -72,6 +73,19 @@ fn find_pod_netns(seconds: u32) -> Result<String> {
         }
     }
     bail!("no process sleeps for {seconds} seconds")
+}
+
+/// Returns the address of the node under test.
+pub(super) fn node_address(cluster: &Cluster) -> String {
+    format!("{}.21", cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network))
+}
+
+/// Returns a command that runs in the network namespace of the node under test. `ip` replaces itself with the program,
+/// so the child's process ID is the program's.
+pub(super) fn command_on_node(program: &Path) -> Command {
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec"]).args(Cluster::netns(NODE).file_name()).arg(program);
+    command
 }
 
 pub(super) fn run_ip(args: &str) -> Result<()> {
