@@ -5,7 +5,7 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-static SCHEMA_TEXT: &str = include_str!("../../schema/v1.36.schema");
+static SCHEMA_TEXT: &str = include_str!("../../schema/kubernetes.schema");
 
 /// The parsed table.
 pub(super) struct BuiltinTable {
@@ -19,6 +19,29 @@ static BUILTIN: LazyLock<BuiltinTable> = LazyLock::new(|| parse(SCHEMA_TEXT));
 
 pub(super) fn builtin() -> &'static BuiltinTable {
     &BUILTIN
+}
+
+/// A definition, or a field of an older definition, that Kubernetes added after v1.36.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Addition {
+    /// The full name of the definition.
+    pub definition: &'static str,
+    /// The name of the field, or `None` if the whole definition is new.
+    pub field: Option<&'static str>,
+    /// The minor version of the release that added it, such as 37.
+    pub minor: u32,
+}
+
+/// Returns the definitions and fields that Kubernetes added after v1.36. Each call reads the whole table.
+pub fn additions() -> impl Iterator<Item = Addition> {
+    let mut definition = "";
+    SCHEMA_TEXT.lines().filter_map(move |line| {
+        let first_word = line.split_whitespace().next()?;
+        let header = first_word.strip_prefix('=');
+        definition = header.unwrap_or(definition);
+        let minor = line.split_once(" since:")?.1.parse().ok()?;
+        Some(Addition { definition, field: header.is_none().then_some(first_word), minor })
+    })
 }
 
 /// Parses the table. The text is compiled into the binary, so errors in it are not reported at run time: unknown types
@@ -62,11 +85,12 @@ fn parse_header(header: &'static str) -> Definition {
                 definition.atomic |= word == "atomic";
                 definition.free_form |= word == "open";
             }
-            Some((_, gvk)) => {
+            Some(("gvk", gvk)) => {
                 let mut parts = gvk.split('/').map(SmolStr::new_static);
                 let mut part = || parts.next().unwrap_or_default();
                 definition.gvk = Some(GroupVersionKind { group: part(), version: part(), kind: part() });
             }
+            Some(_) => {}
         }
     }
     definition

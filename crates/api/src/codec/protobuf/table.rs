@@ -1,10 +1,10 @@
-//! The table of protobuf field numbers. It is parsed from `schema/v1.36.protobuf` on first use. `xtask/src/protobuf.rs`
-//! describes the format.
+//! The table of protobuf field numbers. It is parsed from `schema/kubernetes.protobuf` on first use.
+//! `xtask/src/protobuf.rs` describes the format.
 
 use crate::schema::{self, Definition, DefinitionRef, SchemaNode};
 use std::sync::LazyLock;
 
-static TEXT: &str = include_str!("../../../schema/v1.36.protobuf");
+static TEXT: &str = include_str!("../../../schema/kubernetes.protobuf");
 
 static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| parse(TEXT));
 

@@ -83,7 +83,7 @@ fn every_field_in_the_schema_has_a_protobuf_number() {
 
 #[test]
 fn the_table_is_sorted_and_every_line_is_read() {
-    let text = include_str!("../../../schema/v1.36.protobuf");
+    let text = include_str!("../../../schema/kubernetes.protobuf");
     let field_line_count = text.lines().filter(|l| l.starts_with(' ')).count();
     assert_eq!(table::all().iter().map(|m| m.fields.len()).sum::<usize>(), field_line_count);
     assert!(table::all().is_sorted_by(|a, b| a.name < b.name));
