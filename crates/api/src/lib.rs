@@ -18,6 +18,7 @@ pub mod completion_indexes;
 pub mod cron;
 pub mod csi_migration;
 pub mod custom;
+pub mod device_taints;
 pub mod dns;
 pub mod endpoints;
 pub mod environment;

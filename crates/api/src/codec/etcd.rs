@@ -30,7 +30,7 @@ const COMPATIBLE_VERSIONS: &[(&str, &[&str])] = &[
     ("flowcontrol.apiserver.k8s.io/v1beta3", &["FlowSchema", "PriorityLevelConfiguration"]),
     ("networking.k8s.io/v1beta1", &["IPAddress", "ServiceCIDR"]),
     ("policy/v1beta1", &["PodDisruptionBudget"]),
-    ("resource.k8s.io/v1beta2", &["DeviceClass", "ResourceClaim", "ResourceClaimTemplate"]),
+    ("resource.k8s.io/v1beta2", &["DeviceClass", "DeviceTaintRule", "ResourceClaim", "ResourceClaimTemplate"]),
     ("storage.k8s.io/v1beta1", &["VolumeAttributesClass"]),
 ];
 

@@ -81,3 +81,21 @@ cases:
   set: [[/status, {allocation: {devices: {results: [{request: one, driver: d.io, pool: p, device: d}]}}, devices: [{driver: d.io, pool: p, device: d}]}]]
   subresource: status
   update: [[/status/allocation, null]]
+- name: a share of a device
+  subresource: status
+  update: [[/status, {allocation: {devices: {results: [{request: one, driver: d.io, pool: p, device: d, shareID: 0a0b0c0d-0000-4000-8000-000000000000, consumedCapacity: {memory: 1Gi}}]}}}]]
+- name: a share ID that is not a UUID
+  since: "1.36"
+  subresource: status
+  update: [[/status, {allocation: {devices: {results: [{request: one, driver: d.io, pool: p, device: d, shareID: x}]}}}]]
+  expect: ['status.allocation.devices.results[0].shareID: Invalid value: "x": must be a lowercase UUID in 8-4-4-4-12 format']
+- name: an incomplete condition and a non-canonical address in the status of a device
+  subresource: status
+  update:
+  - - /status
+    - allocation: {devices: {results: [{request: one, driver: d.io, pool: p, device: d}]}}
+      devices: [{driver: d.io, pool: p, device: d, conditions: [{type: Attached, status: "True"}], networkData: {ips: ["2001:DB8::1/64"]}}]
+  expect:
+  - "status.devices[0].conditions[0].lastTransitionTime: Required value"
+  - "status.devices[0].conditions[0].reason: Required value"
+  - 'status.devices[0].networkData.ips[0]: Invalid value: "2001:DB8::1/64": must be in canonical form ("2001:db8::1/64")'

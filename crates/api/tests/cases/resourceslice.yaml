@@ -51,3 +51,9 @@ cases:
   - 'spec.nodeName: Invalid value: "m": field is immutable'
 - name: devices may change
   update: [[/spec/devices, []]]
+- name: a range with steps from a negative minimum
+  since: "1.37"
+  set:
+  - [/spec/devices/0/allowMultipleAllocations, true]
+  - [/spec/devices/0/capacity, {memory: {value: 8, requestPolicy: {default: 1, validRange: {min: -1, step: 2}}}}]
+  expect: ['spec.devices[0].capacity[memory].requestPolicy.validRange.min: Invalid value: "-1": must be greater than or equal to 0']

@@ -7,13 +7,13 @@ use super::configuration::{
     CONFIGURATIONS_MAX, require_json_object, validate_binding_conditions, validate_driver_configuration,
     validate_tolerations,
 };
-use super::names::{validate_pool_name, validate_qualified_name};
+use super::names::validate_pool_name;
 use crate::kind::Causes;
 use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::field::DuplicateChecker;
-use crate::validate::{Field, validate_node_selector};
+use crate::validate::{Field, validate_conditions, validate_node_selector};
 use kybern_json::Value;
 use std::collections::HashSet;
 
@@ -99,14 +99,17 @@ fn check_allocation_result(result: &Field<'_, '_>, requests: &RequestNames<'_>, 
     check_device_id(result, out);
     validate_binding_conditions(result, out);
     validate_tolerations(&result.field("tolerations"), out);
-    let amounts = result.field("consumedCapacity");
-    amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
 fn check_device_id(device: &Field<'_, '_>, out: &mut Causes) {
     validate_driver_name(&device.field("driver"), out);
     validate_pool_name(&device.field("pool"), out);
     device.field("device").require_valid(names::label, out);
+    let share_id = device.field("shareID");
+    let is_uuid = |text: &str| uuid::Uuid::try_parse(text).is_ok_and(|uuid| uuid.to_string() == text);
+    if share_id.is_present() && !is_uuid(share_id.text()) {
+        share_id.invalid("must be a lowercase UUID in 8-4-4-4-12 format", out);
+    }
 }
 
 /// Returns the driver, pool, device and share ID, which together identify an allocated device.
@@ -130,6 +133,7 @@ fn check_device_statuses(status: &Field<'_, '_>, out: &mut Causes) {
             device.with_value(&reported_id).duplicate(out);
         }
         check_max_items(&device.field("conditions"), DEVICE_CONDITIONS_MAX, out);
+        validate_conditions(&device.field("conditions"), out);
         let data = device.field("data");
         if data.is_present() {
             require_json_object(&data, DATA_SIZE_MAX, out);
@@ -151,8 +155,12 @@ fn check_network_data(network: &Field<'_, '_>, out: &mut Causes) {
     }
     let mut seen = DuplicateChecker::default();
     for address in addresses.items() {
-        if address.text().parse::<ipnet::IpNet>().is_err() {
-            address.invalid("must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)", out);
+        match address.text().parse::<ipnet::IpNet>().map(|parsed| parsed.to_string()) {
+            Ok(canonical) if canonical == address.text() => {}
+            Ok(canonical) => address.invalid(&format!("must be in canonical form ({canonical:?})"), out),
+            Err(_) => {
+                address.invalid("must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)", out)
+            }
         }
         seen.check(&address, out);
     }

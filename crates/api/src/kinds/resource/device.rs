@@ -29,7 +29,10 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
         check_attribute(&attribute, out);
     }
     check_capacities(&capacity, device.field("allowMultipleAllocations").flag(), out);
-    check_taints(&device.field("taints"), out);
+    let taints = device.field("taints");
+    if check_max_items(&taints, TAINTS_MAX, out) {
+        taints.items().for_each(|taint| check_taint(&taint, out));
+    }
     let counter_sets = device.field("consumesCounters");
     if check_max_items(&counter_sets, CONSUMED_COUNTER_SETS_MAX, out) {
         let mut seen = DuplicateChecker::default();
@@ -79,15 +82,12 @@ fn is_semantic_version(text: &str) -> bool {
         && build.is_none_or(|build| build.split('.').all(is_identifier))
 }
 
-fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
-    if !check_max_items(taints, TAINTS_MAX, out) {
-        return;
-    }
-    for taint in taints.items() {
-        taint.field("key").require_valid(names::qualified_name, out);
-        taint.field("value").validate_if_set(names::label_value, out);
-        taint.field("effect").one_of(&TAINT_EFFECTS, out);
-    }
+/// Validates a taint of a device or of a DeviceTaintRule.
+pub(super) fn check_taint(taint: &Field<'_, '_>, out: &mut Causes) {
+    let key = taint.field("key");
+    key.invalid_each(names::qualified_name(key.text()), out);
+    taint.field("value").validate_if_set(names::label_value, out);
+    taint.field("effect").one_of(&TAINT_EFFECTS, out);
 }
 
 /// Validates the counters in a counter set, or the counters that a device consumes.

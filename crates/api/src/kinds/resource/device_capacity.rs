@@ -5,6 +5,7 @@ use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::quantity::Quantity;
 use crate::validate::Field;
+use crate::validate::field::MUST_BE_NON_NEGATIVE;
 
 const VALID_VALUES_MAX: usize = 10;
 
@@ -114,6 +115,9 @@ fn check_range(
     if min_amount + step_size > capacity {
         let message = format!("one step {} is larger than capacity value: {capacity}", min_amount + step_size);
         step.invalid(&message, out);
+    }
+    if min_amount.is_negative() {
+        return min.invalid(MUST_BE_NON_NEGATIVE, out);
     }
     for (value, amount) in [(default, Some(default_amount)), (&max, parse_quantity(&max))] {
         let is_misaligned = amount.is_some_and(|amount| (amount - min_amount).value() % step_size.value().max(1) != 0);

@@ -22,6 +22,9 @@ impl Strategy for DeviceClass {
     fn tracks_generation(&self, _def: &KindDef) -> bool {
         true
     }
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");

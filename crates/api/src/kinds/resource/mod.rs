@@ -6,6 +6,7 @@ mod configuration;
 mod device;
 mod device_capacity;
 mod device_class;
+mod device_taint_rule;
 mod names;
 mod resource_claim;
 mod resource_claim_template;
@@ -17,6 +18,7 @@ use crate::validate::Field;
 pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![
         device_class::kind_def(),
+        device_taint_rule::kind_def(),
         resource_claim::kind_def(),
         resource_claim_template::kind_def(),
         resource_slice::kind_def(),

@@ -90,6 +90,9 @@ impl Strategy for ResourceClaim {
     fn usage_varies(&self) -> bool {
         true
     }
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");

@@ -22,6 +22,9 @@ impl Strategy for ResourceClaimTemplate {
             claim_spec::set_defaults(spec);
         }
     }
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");

@@ -31,6 +31,7 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .selectable_field("spec.nodeName")
         .selectable_field("spec.driver")
+        .selectable_field("spec.pool.name")
         .columns([
             name(),
             text("Node", "spec.nodeName"),
@@ -59,6 +60,9 @@ impl Strategy for ResourceSlice {
                 }
             }
         });
+    }
+    fn returns_deleted_object(&self) -> bool {
+        true
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
