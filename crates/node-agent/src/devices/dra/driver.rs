@@ -11,6 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kybern_node_runtime::cri::channel;
 use kybern_node_support::unix_socket;
 use kybern_wire::dra as pb;
+use kybern_wire::dra_health::{NodeWatchResourcesRequest, NodeWatchResourcesResponse};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 /// The time limit for preparing devices. It is the same as the kubelet's.
@@ -37,7 +38,7 @@ pub(super) type ClaimResults<T> = BTreeMap<String, std::result::Result<T, String
 /// Calls a driver.
 #[derive(Debug, Clone)]
 pub(super) struct DriverClient {
-    pub(super) channel: Channel,
+    channel: Channel,
     /// The gRPC name of the service.
     service: &'static str,
 }
@@ -55,6 +56,15 @@ pub(super) fn choose_service(offered: &[String]) -> std::result::Result<&'static
         let supported = SERVICES.map(|(name, _)| name);
         format!("none of services supported by the plugin ({offered:?}) are supported by the kubelet ({supported:?})")
     })
+}
+
+/// Returns the gRPC path of the health stream. Both versions use the same messages.
+pub(super) fn choose_health_path(offered: &[String]) -> &'static str {
+    if offered.iter().any(|service| service == "v1.DRAResourceHealth") {
+        "/v1.DRAResourceHealth/NodeWatchResources"
+    } else {
+        "/v1alpha1.DRAResourceHealth/NodeWatchResources"
+    }
 }
 
 impl DriverClient {
@@ -87,6 +97,17 @@ impl DriverClient {
         let response: pb::NodeUnprepareResourcesResponse = self.call("NodeUnprepareResources", request).await?;
         let to_result = |error: String| if error.is_empty() { Ok(()) } else { Err(error) };
         Ok(response.claims.into_iter().map(|(uid, claim)| (uid, to_result(claim.error))).collect())
+    }
+
+    /// Opens the stream of health reports at `path`.
+    pub(super) async fn watch_health(
+        &self,
+        path: &'static str,
+    ) -> std::result::Result<Response<Streaming<NodeWatchResourcesResponse>>, Status> {
+        let mut client = Grpc::new(self.channel.clone());
+        client.ready().await.map_err(|e| Status::from_error(e.into()))?;
+        let request = Request::new(NodeWatchResourcesRequest {});
+        client.server_streaming(request, PathAndQuery::from_static(path), ProstCodec::default()).await
     }
 
     /// Calls a method, using the service version that the driver supports.
@@ -133,6 +154,13 @@ impl IdleConnection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stable_health_service_is_preferred() {
+        let offered = ["v1alpha1.DRAResourceHealth", "v1.DRAResourceHealth"].map(str::to_owned);
+        assert!(choose_health_path(&offered).starts_with("/v1.DRA"));
+        assert!(choose_health_path(&offered[..1]).starts_with("/v1alpha1.DRA"));
+    }
 
     #[test]
     fn the_first_supported_service_is_used() {

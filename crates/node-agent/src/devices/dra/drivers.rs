@@ -1,7 +1,7 @@
 //! The DRA drivers that have registered with the node. When a driver goes away, its ResourceSlices are deleted, so that
 //! no pod is scheduled to this node for its devices.
 
-use super::driver::{DriverClient, IdleConnection, choose_service};
+use super::driver::{DriverClient, IdleConnection, choose_health_path, choose_service};
 use super::health::{DeviceHealth, DeviceKey, DriverHealth};
 use crate::error::{Error, Result};
 use crate::plugins::Plugin;
@@ -12,7 +12,6 @@ use kybern_client::write::DeleteOptions;
 use kybern_supervise::restart_on_panic;
 use kybern_wire::dra_health as pb;
 use parking_lot::Mutex;
-use pb::dra_resource_health_client::DraResourceHealthClient;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -85,6 +84,7 @@ impl Drivers {
             socket: plugin.socket.clone(),
             endpoint: endpoint.clone(),
             client: client.clone(),
+            health_path: choose_health_path(&plugin.versions),
         };
         {
             // Holding the lock keeps the tasks from reporting before the driver is in the map.
@@ -209,6 +209,7 @@ struct DriverMonitor {
     socket: PathBuf,
     endpoint: PathBuf,
     client: DriverClient,
+    health_path: &'static str,
 }
 
 impl DriverMonitor {
@@ -237,8 +238,7 @@ impl DriverMonitor {
     async fn monitor_health(self) {
         let mut backoff = MIN_BACKOFF;
         loop {
-            let mut client = DraResourceHealthClient::new(self.client.channel.clone());
-            match client.node_watch_resources(pb::NodeWatchResourcesRequest {}).await {
+            match self.client.watch_health(self.health_path).await {
                 Ok(reports) => {
                     backoff = MIN_BACKOFF;
                     self.receive_reports(reports.into_inner()).await;

@@ -234,7 +234,10 @@ impl ClaimManager {
         };
         let status = |claim: &ContainerClaim<'_>| {
             let request = if claim.request.is_empty() { String::new() } else { format!("/{}", claim.request) };
-            let resources = claim.devices().map(|(driver, device)| health(driver, device)).collect();
+            let mut resources: Vec<_> = claim.devices().map(|(driver, device)| health(driver, device)).collect();
+            // A claim can have several shares of one device, but the IDs in a status must be unique.
+            let mut seen_ids = BTreeSet::new();
+            resources.retain(|resource| seen_ids.insert(resource.resource_id.clone()));
             ResourceStatus { name: format!("claim:{}{request}", claim.name_in_pod), resources: Some(resources) }
         };
         used_claims.iter().filter(|c| !c.name_in_pod.is_empty() && c.devices().next().is_some()).map(status).collect()

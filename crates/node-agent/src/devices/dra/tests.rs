@@ -90,9 +90,13 @@ impl DraPlugin for FakeDriver {
             cdi_device_ids: vec![format!("{DRIVER}/device=d")],
             ..Default::default()
         };
+        let share = |id: &str| pb::Device { share_id: Some(id.into()), ..device.clone() };
         let prepare_claim = |claim: pb::Claim| {
             let response = match claim.name.as_str() {
                 "broken" => pb::NodePrepareResourceResponse { error: "no power".into(), ..Default::default() },
+                "shares" => {
+                    pb::NodePrepareResourceResponse { devices: vec![share("1"), share("2")], ..Default::default() }
+                }
                 _ => pb::NodePrepareResourceResponse { devices: vec![device.clone()], ..Default::default() },
             };
             (claim.uid, response)
@@ -293,4 +297,20 @@ async fn pods_are_notified_when_device_health_changes() {
     }
     tokio::time::pause();
     assert_eq!(deletions.recv().await.unwrap(), format!("spec.nodeName=n1,spec.driver={DRIVER}"));
+}
+
+#[tokio::test]
+async fn two_shares_of_a_device_have_one_health_status() {
+    let (dir, (api, _deletions)) = (tempfile::tempdir().unwrap(), test_api());
+    create_claim(&api, "shares").await;
+    let node = TestNode::start(dir.path(), &api);
+    let driver = start_driver(dir.path());
+    node.register(&driver).await;
+    let pod = pod("p", "shares");
+    node.manager.prepare(&pod).await.unwrap();
+    let claims = node.manager.claims();
+    let devices = claims.values().flat_map(|claim| &claim.drivers[DRIVER]);
+    assert_eq!(devices.filter_map(|device| device.share_id.as_deref()).collect::<Vec<_>>(), ["1", "2"]);
+    let status = node.manager.resource_statuses(&pod, &pod.spec.as_ref().unwrap().containers[0]).remove(0);
+    assert_eq!(status.resources.unwrap().len(), 1);
 }
