@@ -61,13 +61,15 @@ impl DeviceSelector {
     pub fn max_cost(&self) -> u64 {
         self.0.max_cost()
     }
-    /// Returns true if the device matches the selector.
+    /// Returns true if the device matches the selector. Adds the cost of the evaluation to `cost`.
     ///
     /// # Errors
     /// If the evaluation fails, for example because the device lacks an attribute, or if it costs more than the limit.
-    pub fn matches(&self, device: &Device) -> Result<bool, EvalError> {
+    pub fn matches(&self, device: &Device, cost: &mut u64) -> Result<bool, EvalError> {
         let variables = [device.value.clone()];
-        match self.0.evaluate(&variables, Limits { cost: MAX_COST, interrupted: None }).result? {
+        let outcome = self.0.evaluate(&variables, Limits { cost: MAX_COST, interrupted: None });
+        *cost = cost.saturating_add(outcome.cost);
+        match outcome.result? {
             Value::Bool(matches) => Ok(matches),
             other => {
                 let text = format!("CEL result of type {} could not be converted to bool", other.type_of());
@@ -201,7 +203,7 @@ mod tests {
         for (source, expected) in cases {
             let selector = DeviceSelector::compile(source).unwrap_or_else(|error| panic!("{source}: {error}"));
             assert!(selector.max_cost() <= MAX_COST, "{source}: {}", selector.max_cost());
-            let actual = selector.matches(&device()).map_err(|error| error.to_string());
+            let actual = selector.matches(&device(), &mut 0).map_err(|error| error.to_string());
             assert_eq!(actual, expected.map_err(str::to_owned), "{source}");
         }
     }

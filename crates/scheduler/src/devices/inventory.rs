@@ -143,8 +143,9 @@ impl Inventory {
             result => return Ok(result == MATCH),
         }
         let program = selector.program.as_ref().map_err(Clone::clone)?;
-        let result =
-            program.matches(&self.device(position).selector_input).map_err(|e| format!("CEL runtime error: {e}"))?;
+        let result = program
+            .matches(&self.device(position).selector_input, &mut 0)
+            .map_err(|e| format!("CEL runtime error: {e}"))?;
         cached.store(if result { MATCH } else { NO_MATCH }, Ordering::Relaxed);
         Ok(result)
     }
