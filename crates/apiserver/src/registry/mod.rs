@@ -3,6 +3,7 @@
 pub(crate) mod allocator;
 pub(crate) mod bootstrap;
 mod certificate_requests;
+mod claim_status_access;
 pub(crate) mod commit;
 mod consistent_read;
 mod conversion;

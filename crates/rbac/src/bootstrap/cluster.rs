@@ -66,7 +66,8 @@ const SCHEDULER: &[CompactRule] = &[
     ("authentication.k8s.io", "tokenreviews", "create"),
     ("authorization.k8s.io", "subjectaccessreviews", "create"),
     ("storage.k8s.io", "csinodes csidrivers csistoragecapacities volumeattachments", READ),
-    ("resource.k8s.io", "deviceclasses resourceslices", READ),
+    ("resource.k8s.io", "deviceclasses devicetaintrules resourceslices", READ),
+    ("resource.k8s.io", "resourceclaims/binding", "patch update"),
     ("resource.k8s.io", "resourceclaims", "create delete get list patch update watch"),
     ("resource.k8s.io", "resourceclaims/status", "get list watch patch update"),
 ];

@@ -113,3 +113,22 @@ fn resource_claims_support_all_verbs_and_the_status_subresource() {
         assert_eq!(cluster.get(&format!("{claims}/a")).await.json["status"]["reservedFor"], json!([consumer]));
     });
 }
+
+/// Kubernetes' conformance test "CRUD operations for devicetaintrules".
+#[test]
+fn device_taint_rules_support_all_verbs_and_the_status_subresource() {
+    run(async |cluster| {
+        let rules = format!("{API_PATH}/devicetaintrules");
+        let spec = json!({"taint": {"key": "example.com/repair", "effect": "None"}});
+        check_verbs(cluster, &rules, &spec).await;
+
+        create(cluster, &rules, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+        let condition = json!({"type": "Checked", "status": "True", "reason": "Test", "message": "checked",
+            "lastTransitionTime": "2030-01-01T00:00:00Z"});
+        let patch = json!({"spec": {"taint": {"effect": "NoExecute"}}, "status": {"conditions": [condition]}});
+        let patched = cluster.merge_patch(&format!("{rules}/a/status"), &patch).await;
+        assert_eq!(patched.json["status"]["conditions"], json!([condition]), "{}", patched.json);
+        assert_eq!(patched.json["spec"]["taint"]["effect"], "None");
+        assert_eq!(patched.json["metadata"]["generation"], 1);
+    });
+}

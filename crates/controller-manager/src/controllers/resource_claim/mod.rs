@@ -32,6 +32,7 @@ pub(crate) fn def() -> ControllerDef {
         writes: vec![
             Access::to::<ResourceClaim>(&["create", "delete", "patch", "update"]),
             Access::subresource::<ResourceClaim>("status", &["patch", "update"]),
+            Access::subresource::<ResourceClaim>("binding", &["patch", "update"]),
             Access::subresource::<Pod>("status", &["patch", "update"]),
             Access::subresource::<Pod>("finalizers", &["update"]),
         ],
