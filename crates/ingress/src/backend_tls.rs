@@ -1,13 +1,11 @@
 //! TLS connections to backends.
 
-use kybern_client::http::{insecure_tls_config, system_ca_bundle};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use kybern_client::http::{CertificateCheck, custom_tls_config, insecure_tls_config, system_ca_bundle};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use smol_str::SmolStr;
 use std::io;
 use std::net::SocketAddr;
@@ -57,16 +55,11 @@ impl BackendTls {
         identity: Option<Arc<CertifiedKey>>,
     ) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let mut config = Arc::unwrap_or_clone(insecure_tls_config(&[]));
+        let mut config = match roots {
+            Some(roots) => custom_tls_config(certificate_check(roots, names.alternatives)),
+            None => Arc::unwrap_or_clone(insecure_tls_config(&[])),
+        };
         config.enable_sni = names.sends_sni;
-        if let Some(roots) = roots {
-            let algorithms = config.crypto_provider().signature_verification_algorithms;
-            config.dangerous().set_certificate_verifier(Arc::new(Verifier {
-                roots,
-                alternatives: names.alternatives,
-                algorithms,
-            }));
-        }
         if let Some(identity) = &identity {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity.clone()));
         }
@@ -106,13 +99,6 @@ impl Dialer<'_> {
     }
 }
 
-#[derive(Debug)]
-struct Verifier {
-    roots: Arc<RootCertStore>,
-    alternatives: Vec<SmolStr>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
 /// Returns true if a certificate has this URI or wildcard among its names, which webpki cannot look for.
 fn lists_name(certificate: &[u8], expected: &str) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
@@ -121,45 +107,19 @@ fn lists_name(certificate: &[u8], expected: &str) -> bool {
     names.value.general_names.contains(&expected)
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        server: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+/// Accepts a certificate from `roots` that has one of the `alternatives` or, without any, the server name.
+fn certificate_check(roots: Arc<RootCertStore>, alternatives: Vec<SmolStr>) -> CertificateCheck {
+    let algorithms = ClientConfig::builder().crypto_provider().signature_verification_algorithms;
+    Box::new(move |leaf, chain, server, now| {
         let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, chain, now, algorithms.all)?;
+        if alternatives.is_empty() {
+            return verify_server_name(&parsed, server);
+        }
         let has_name = |name: &SmolStr| match ServerName::try_from(name.as_str()) {
             Ok(host) => verify_server_name(&parsed, &host).is_ok(),
             Err(_) => lists_name(leaf, name),
         };
-        if self.alternatives.is_empty() {
-            verify_server_name(&parsed, server)?;
-        } else if !self.alternatives.iter().any(has_name) {
-            return Err(CertificateError::NotValidForName.into());
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &self.algorithms)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &self.algorithms)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+        if alternatives.iter().any(has_name) { Ok(()) } else { Err(CertificateError::NotValidForName.into()) }
+    })
 }

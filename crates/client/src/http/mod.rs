@@ -23,7 +23,7 @@ mod trust;
 pub use external::{ExternalClient, connect_external};
 pub use fetch::Fetcher;
 pub(crate) use tls::with_identity;
-pub use tls::{Connector, Stream, insecure_tls_config, tls_config};
+pub use tls::{CertificateCheck, Connector, Stream, custom_tls_config, insecure_tls_config, tls_config};
 pub use trust::{TrustSource, system_ca_bundle, tls_config_with_trust};
 
 /// The number of objects per page of a list. It bounds the size of a response.

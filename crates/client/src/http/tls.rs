@@ -53,12 +53,23 @@ pub fn tls_config(ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Arc
 /// for clients that connect to a bare address and have no host name to verify. `protocols` are the ALPN protocols to
 /// offer.
 pub fn insecure_tls_config(protocols: &[&[u8]]) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder();
-    let verifier = InsecureVerifier(builder.crypto_provider().signature_verification_algorithms);
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = builder.with_no_client_auth();
+    let mut config = custom_tls_config(Box::new(|_, _, _, _| Ok(())));
     config.alpn_protocols = protocols.iter().map(|p| p.to_vec()).collect();
     Arc::new(config)
+}
+
+/// Accepts or rejects a server, given its certificate, the intermediate certificates, its name and the current time.
+pub type CertificateCheck = Box<
+    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), rustls::Error>
+        + Send
+        + Sync,
+>;
+
+/// Returns a configuration that accepts a server if its certificate passes `check`, and it holds the certificate's key.
+pub fn custom_tls_config(check: CertificateCheck) -> ClientConfig {
+    let builder = ClientConfig::builder();
+    let verifier = CustomVerifier { check, algorithms: builder.crypto_provider().signature_verification_algorithms };
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
 }
 
 /// Adds a client certificate chain and its key (PEM) to a configuration.
@@ -69,19 +80,27 @@ pub(crate) fn with_identity(config: Arc<ClientConfig>, chain: &[u8], key: &[u8])
     Ok(Arc::new(config))
 }
 
-#[derive(Debug)]
-struct InsecureVerifier(WebPkiSupportedAlgorithms);
+struct CustomVerifier {
+    check: CertificateCheck,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ServerCertVerifier for InsecureVerifier {
+impl std::fmt::Debug for CustomVerifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CustomVerifier").finish_non_exhaustive()
+    }
+}
+
+impl ServerCertVerifier for CustomVerifier {
     fn verify_server_cert(
         &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        _now: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
+        (self.check)(end_entity, intermediates, server_name, now).map(|()| ServerCertVerified::assertion())
     }
     fn verify_tls12_signature(
         &self,
@@ -89,7 +108,7 @@ impl ServerCertVerifier for InsecureVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.0)
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
     fn verify_tls13_signature(
         &self,
@@ -97,10 +116,10 @@ impl ServerCertVerifier for InsecureVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.0)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
