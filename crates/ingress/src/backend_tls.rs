@@ -36,25 +36,22 @@ pub(crate) struct BackendNames {
     pub(crate) alternatives: Vec<SmolStr>,
 }
 
-/// The trust, names and client certificate for connections to a backend.
+/// The trust and client certificate for backends. It has a session cache, so backends that differ only in their server
+/// name share it.
 #[derive(Debug)]
-pub(crate) struct BackendTls {
-    /// Keeps the pooled connections of different settings apart.
-    id: u64,
+pub(crate) struct TlsClient {
     config: ClientConfig,
-    server_name: SmolStr,
     /// Kept because caches identify it by its address.
     _identity: Option<Arc<CertifiedKey>>,
 }
 
-impl BackendTls {
+impl TlsClient {
     /// Without `roots`, any certificate is accepted.
     pub(crate) fn new(
         names: BackendNames,
         roots: Option<Arc<RootCertStore>>,
         identity: Option<Arc<CertifiedKey>>,
     ) -> Self {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let mut config = match roots {
             Some(roots) => custom_tls_config(certificate_check(roots, names.alternatives)),
             None => Arc::unwrap_or_clone(insecure_tls_config(&[])),
@@ -63,7 +60,28 @@ impl BackendTls {
         if let Some(identity) = &identity {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity.clone()));
         }
-        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), config, server_name: names.server, _identity: identity }
+        Self { config, _identity: identity }
+    }
+}
+
+/// The TLS settings for connections to a backend.
+#[derive(Debug)]
+pub(crate) struct BackendTls {
+    /// Keeps the pooled connections of different settings apart.
+    id: u64,
+    client: Arc<TlsClient>,
+    server_name: SmolStr,
+}
+
+impl BackendTls {
+    pub(crate) fn new(client: Arc<TlsClient>, server_name: SmolStr) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), client, server_name }
+    }
+
+    /// Returns settings that accept any certificate.
+    pub(crate) fn unverified() -> Self {
+        Self::new(Arc::new(TlsClient::new(BackendNames::default(), None, None)), SmolStr::default())
     }
 }
 
@@ -92,7 +110,7 @@ impl Dialer<'_> {
             "" => ServerName::from(self.endpoint.ip()),
             name => ServerName::try_from(name.to_owned()).map_err(io::Error::other)?,
         };
-        let mut config = tls.config.clone();
+        let mut config = tls.client.config.clone();
         config.alpn_protocols.extend(alpn.map(Vec::from));
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
         Ok(Either::Right(timeout(HANDSHAKE_TIMEOUT.max(self.timeout), handshake).await??))

@@ -310,8 +310,9 @@ impl Controller {
             sockets.extend([(self.config.http, PortRole::Http), (self.config.https, PortRole::Https)]);
         }
         self.watch_endpoints(!ingresses.is_empty() || !self.gateway_services.is_empty());
+        let tls_quota = api::ProxyTlsQuota::new(&ingresses);
         let mut table = Table::new(&ingresses, owners, &self.proxy.routes(), |ingress, service| {
-            self.resolver.ingress_target(ingress, service)
+            self.resolver.ingress_target(ingress, service, &tls_quota)
         });
         table.policy = self.resolver.policy.clone();
         let node =

@@ -1,7 +1,7 @@
 //! Sends a request to one of its Service's endpoints, and retries with another endpoint if that is safe.
 
 use crate::backend::Protocol;
-use crate::backend_tls::{BackendNames, BackendTls, Dialer};
+use crate::backend_tls::{BackendTls, Dialer};
 use crate::body::SharedBody;
 use crate::http1::{Http1Pool, UpstreamBody};
 use crate::http2::Http2Pool;
@@ -56,7 +56,7 @@ impl Upstream {
     pub(crate) fn new(cancel: CancellationToken) -> Self {
         let http1 = Http1Pool::new(cancel.clone());
         let http2 = Http2Pool::new(cancel.clone());
-        let unverified_tls = Arc::new(BackendTls::new(BackendNames::default(), None, None));
+        let unverified_tls = Arc::new(BackendTls::unverified());
         Self { http1, http2, unverified_tls, tunnels: TaskTracker::new(), cancel }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::access::{Guard, Passwords, RateLimiter};
 use crate::backend::{self, Backend, Backends, EndpointFilter, Endpoints, PortKey, Protocol};
-use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS};
+use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS, TlsClient};
 use crate::external_name::ExternalName;
 use crate::gateway::GatewayCaches;
 use crate::proxy::ErrorResponse;
@@ -13,7 +13,9 @@ use crate::secrets::ObjectWatches;
 use crate::target::Target;
 use crate::tls;
 use http::StatusCode;
-use kybern_api::ingress::{AuthUrl, Backend as ServiceRef, Ingress, PasswordFile, ProxyPolicy, Settings};
+use kybern_api::ingress::{
+    AuthUrl, Backend as ServiceRef, Ingress, PasswordFile, ProxyPolicy, ProxyTlsQuota, Settings,
+};
 use kybern_client::informer::Informer;
 use kybern_client::store::{NamespacedName, SLICES_BY_SERVICE};
 use rustls::RootCertStore;
@@ -28,6 +30,8 @@ use tokio::sync::Semaphore;
 
 /// Maximum time for which a request waits for an authentication service.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+const OVER_TLS_QUOTA: ErrorResponse =
+    ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the namespace has too many TLS settings for backends");
 
 /// Values that exist for as long as something else refers to them.
 pub(crate) struct WeakCache<K, V>(HashMap<K, Weak<V>>);
@@ -75,7 +79,8 @@ pub(crate) struct Caches {
     passwords: WeakCache<(ObjectVersion, bool), Passwords>,
     hash_permits: WeakCache<SmolStr, Semaphore>,
     roots: WeakCache<Vec<ObjectVersion>, RootCertStore>,
-    backend_tls: WeakCache<(BackendNames, Option<usize>, Option<usize>), BackendTls>,
+    tls_clients: WeakCache<(BackendNames, Option<usize>, Option<usize>), TlsClient>,
+    backend_tls: WeakCache<(usize, SmolStr), BackendTls>,
 }
 
 /// The objects that routes refer to.
@@ -92,7 +97,12 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     /// Returns the target for a Service, with the settings of an Ingress in its namespace.
-    pub(crate) fn ingress_target(&mut self, ingress: &Ingress, service: &ServiceRef) -> Target {
+    pub(crate) fn ingress_target(
+        &mut self,
+        ingress: &Ingress,
+        service: &ServiceRef,
+        quota: &ProxyTlsQuota<'_>,
+    ) -> Target {
         let (namespace, options) = (&ingress.namespace, &ingress.settings.proxy_tls);
         let in_namespace = |name: &SmolStr| NamespacedName::new(namespace.clone(), name.clone());
         let backend = self.backend(&in_namespace(&service.service), (service.port.clone(), "TCP"));
@@ -101,6 +111,9 @@ impl Resolver {
         let has_options = options.verify || options.sends_name || options.secret.is_some();
         if !has_options || !ingress.settings.protocol.is_some_and(Protocol::is_tls) {
             return target;
+        }
+        if !quota.admits(ingress) {
+            return Target { failure: Some(OVER_TLS_QUOTA), ..target };
         }
         let (mut roots, mut identity) = (None, None);
         if let Some(name) = options.secret.as_ref().map(in_namespace) {
@@ -128,12 +141,16 @@ impl Resolver {
 
     pub(crate) fn backend_tls(
         &mut self,
-        names: BackendNames,
+        mut names: BackendNames,
         roots: Option<Arc<RootCertStore>>,
         identity: Option<Arc<CertifiedKey>>,
     ) -> Arc<BackendTls> {
+        let server = std::mem::take(&mut names.server);
         let key = (names.clone(), roots.as_ref().map(identity_of), identity.as_ref().map(identity_of));
-        self.caches.backend_tls.get_or_create(key, || BackendTls::new(names, roots, identity))
+        let client = self.caches.tls_clients.get_or_create(key, || TlsClient::new(names, roots, identity));
+        self.caches
+            .backend_tls
+            .get_or_create((identity_of(&client), server.clone()), || BackendTls::new(client, server))
     }
 
     /// Returns the guard of an object, if it has access rules.

@@ -171,7 +171,7 @@ impl Canary {
 }
 
 /// The settings for TLS connections to backends.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ProxyTls {
     /// The Secret with the trusted CAs in `ca.crt`, and optionally a client certificate.
     pub secret: Option<SmolStr>,

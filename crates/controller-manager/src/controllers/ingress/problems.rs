@@ -4,8 +4,8 @@ use super::{MAX_EVENTS, host_record, policy, served_ingresses};
 use crate::controllers::load_balancer;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kybern_api::ingress::{
-    Backend, HostOwners, Ingress, MAX_REGEXES_PER_NAMESPACE, PathRegex, Port, ProblemKind, RegexQuota, RuleOwnership,
-    ServedClass, compare_age,
+    Backend, HostOwners, Ingress, MAX_PROXY_TLS_PER_NAMESPACE, MAX_REGEXES_PER_NAMESPACE, PathRegex, Port, ProblemKind,
+    ProxyTls, ProxyTlsQuota, RegexQuota, RuleOwnership, ServedClass, compare_age,
 };
 use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
@@ -124,6 +124,7 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     let mut problems: Vec<Problem> = annotations.iter().map(|p| (p.kind.event_reason(), p.message.clone())).collect();
     problems.extend(policy::access_problems(&ingress.settings.access, &ingress.namespace, view));
     problems.extend(check_canary(ingress, &served));
+    problems.extend(check_tls_quota(ingress, &served));
     let backend_secret = ingress.settings.proxy_tls.secret.as_ref();
     let missing_secret = backend_secret.filter(|name| view.get::<Secret>(&ingress.namespace, name).is_none());
     problems.extend(missing_secret.map(|name| ("SecretNotFound", format!("secret {name:?} not found"))));
@@ -149,6 +150,18 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     }
     problems.extend(unsupported.iter().map(|p| (p.kind.event_reason(), p.message.clone())));
     Ok(problems)
+}
+
+fn check_tls_quota(ingress: &Ingress, served: &[&Ingress]) -> Option<Problem> {
+    if ingress.settings.proxy_tls == ProxyTls::default() {
+        return None;
+    }
+    let mut neighbours = Vec::from_iter(served.iter().copied().filter(|other| other.namespace == ingress.namespace));
+    neighbours.sort_by(|a, b| compare_age(a, b));
+    let message = format!(
+        "cannot use TLS to the backends: a namespace may have {MAX_PROXY_TLS_PER_NAMESPACE} different combinations of proxy-ssl annotations; use those of an older Ingress"
+    );
+    (!ProxyTlsQuota::new(&neighbours).admits(ingress)).then_some(("UnsupportedBackend", message))
 }
 
 /// Reports a path of a canary that gets no requests.
@@ -240,5 +253,17 @@ mod tests {
         assert_eq!(validate("x", &key.serialize_pem()), Err("its tls.crt is not PEM".to_owned()));
         assert!(validate(&pem, "x").expect_err("no key").starts_with("its tls.key"));
         assert_eq!(validate_certificate(&secret(&[])), Err("it has no tls.crt".to_owned()));
+    }
+
+    #[test]
+    fn only_the_ingress_that_exceeds_the_tls_quota_is_reported() {
+        let ingresses = Vec::from_iter((0..=MAX_PROXY_TLS_PER_NAMESPACE).rev().map(|number| {
+            let mut ingress = Ingress { name: format!("i{number:04}").into(), ..Ingress::default() };
+            std::sync::Arc::get_mut(&mut ingress.settings).expect("unshared").proxy_tls.name =
+                Some(ingress.name.clone());
+            ingress
+        }));
+        let served = Vec::from_iter(&ingresses);
+        assert!(check_tls_quota(served[0], &served).is_some() && check_tls_quota(served[1], &served).is_none());
     }
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `Kind NAMESPACE/NAME {YAML}` | creates or patches an object |
 //! | `alternate Kind NAMESPACE/NAME [YAML, YAML]` | keeps applying these patches in the background |
+//! | `repeat COUNT STEP` | repeats a step, with a new number for `#` each time |
 //! | `delete Kind NAMESPACE/NAME` | deletes it |
 //! | `certificate NAMESPACE/NAME HOST` | writes a TLS Secret |
 //! | `let NAME TEXT` | replaces `%NAME%` in later steps |
@@ -37,6 +38,11 @@ async fn run_step(cluster: &mut Cluster, step: &str) -> Vec<String> {
     match verb {
         "let" => cluster.variables.push((format!("%{first}%"), second.into())),
         "alternate" => cluster.alternate(first, second),
+        "repeat" => {
+            for number in 0..first.parse::<u32>().expect("a count") {
+                Box::pin(run_step(cluster, &second.replace('#', &number.to_string()))).await;
+            }
+        }
         "delete" => cluster.delete(first, second).await,
         "certificate" => cluster.apply("Secret", first, backends::CA.secret(second)).await,
         "status" => return cluster.status_facts(first, second).await,
