@@ -22,6 +22,11 @@ pub fn wildcard_for(host: &str) -> Option<String> {
     (!first_label.is_empty()).then(|| format!("*.{rest}"))
 }
 
+/// Returns the suffixes of a host that begin with a dot, longest first.
+fn suffixes(host: &str) -> impl Iterator<Item = &str> {
+    host.match_indices('.').map(move |(index, _)| &host[index..])
+}
+
 /// The hosts of each namespace. In the ConfigMap, each key is a namespace, and its value has one host per line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostRecord(BTreeMap<SmolStr, BTreeSet<SmolStr>>);
@@ -117,11 +122,22 @@ struct ExclusiveWildcard {
     host_by_namespace: BTreeMap<SmolStr, SmolStr>,
 }
 
+/// A wildcard of Gateway routes. Unlike that of an Ingress, it stands for any number of labels.
+#[derive(Debug, Default)]
+struct RouteWildcard {
+    /// Present if the namespace that owns the wildcard has a route for it.
+    owner: Option<HostOwner>,
+    /// The namespaces that own the wildcard or a host below it.
+    namespaces: BTreeSet<SmolStr>,
+}
+
 /// The owner of each host.
 #[derive(Debug, Default)]
 pub struct HostOwners {
     owners: HashMap<SmolStr, HostOwner>,
     exclusive_wildcards: HashMap<SmolStr, ExclusiveWildcard>,
+    /// By the wildcard without its `*`.
+    route_wildcards: HashMap<SmolStr, RouteWildcard>,
 }
 
 impl HostOwners {
@@ -135,6 +151,9 @@ impl HostOwners {
             claims.partition(|claim| record.is_some_and(|record| record.lists(claim.namespace, claim.host)));
         for claim in recorded.iter().chain(&new).filter(|claim| claim.is_exclusive_wildcard) {
             this.exclusive_wildcards.entry(claim.host.clone()).or_default().claimants.insert(claim.namespace.clone());
+            if claim.name.is_empty() {
+                this.route_wildcards.entry(claim.host.trim_start_matches('*').into()).or_default();
+            }
         }
         for claim in recorded {
             this.assign(claim, true);
@@ -148,10 +167,17 @@ impl HostOwners {
     }
 
     fn assign(&mut self, HostClaim { host, namespace, name, .. }: HostClaim<'_>, is_recorded: bool) {
-        if self.owners.contains_key(host) {
+        let claimant = || HostOwner { namespace: namespace.clone(), name: name.clone(), is_recorded };
+        if self.owners.entry(host.clone()).or_insert_with(claimant).namespace != *namespace {
             return;
         }
-        self.owners.insert(host.clone(), HostOwner { namespace: namespace.clone(), name: name.clone(), is_recorded });
+        for suffix in suffixes(host) {
+            let Some(wildcard) = self.route_wildcards.get_mut(suffix) else { continue };
+            wildcard.namespaces.insert(namespace.clone());
+            if name.is_empty() && host.strip_prefix('*') == Some(suffix) {
+                wildcard.owner = Some(claimant());
+            }
+        }
         let wildcard = wildcard_for(host).filter(|wildcard| wildcard != host);
         if let Some(wildcard) = wildcard.and_then(|wildcard| self.exclusive_wildcards.get_mut(wildcard.as_str())) {
             wildcard.host_by_namespace.entry(namespace.clone()).or_insert_with(|| host.clone());
@@ -161,6 +187,14 @@ impl HostOwners {
     /// Returns the wildcard that keeps `namespace` from claiming `host`, and its owner. A wildcard excludes nobody if
     /// another namespace already has a host below it. Otherwise a tenant could lock others out of their own domain.
     fn excluding_wildcard(&self, host: &str, namespace: &str) -> Option<(String, &HostOwner)> {
+        let of_route = suffixes(host).find_map(|suffix| {
+            let wildcard = self.route_wildcards.get(suffix).filter(|wildcard| wildcard.namespaces.len() == 1)?;
+            let owner = wildcard.owner.as_ref().filter(|owner| owner.namespace != namespace)?;
+            Some((format!("*{suffix}"), owner))
+        });
+        if of_route.is_some() {
+            return of_route;
+        }
         let wildcard = wildcard_for(host)?;
         let owner = self.owners.get(wildcard.as_str()).filter(|owner| owner.namespace != namespace)?;
         let is_exclusive = self.exclusive_wildcards.get(wildcard.as_str())?.claimants.contains(&owner.namespace);
@@ -196,7 +230,8 @@ impl HostOwners {
 
     /// Returns the owner of a requested host, by its name or through a wildcard.
     pub fn owner_of(&self, host: &str) -> Option<&HostOwner> {
-        self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str()))
+        let of_route = || suffixes(host).find_map(|suffix| self.route_wildcards.get(suffix)?.owner.as_ref());
+        self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str())).or_else(of_route)
     }
 
     /// Returns all hosts and wildcards with their owners.
