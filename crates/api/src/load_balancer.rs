@@ -20,6 +20,18 @@ pub const POOL_CLASS: &str = "kybern.io/pool";
 pub const ANNOUNCED_CONDITION: &str = "kybern.io/Announced";
 /// The reason of the event on a Service whose addresses another controller keeps overwriting.
 pub const CONFLICT_REASON: &str = "LoadBalancerConflict";
+/// A Service condition whose message lists the ports that the load balancer has been given: `80/TCP, 5000-5009/UDP`.
+pub const PORTS_CONDITION: &str = "kybern.io/PortsAssigned";
+
+/// Returns true if the message of a [`PORTS_CONDITION`] includes a port.
+pub fn lists_port(message: &str, port: i32, protocol: &str) -> bool {
+    let contains_port = |entry: &str| {
+        let range = entry.strip_suffix(protocol)?.strip_suffix('/')?;
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some((first.parse().ok()?..=last.parse().ok()?).contains(&port))
+    };
+    message.split(", ").any(|entry| contains_port(entry) == Some(true))
+}
 
 /// An inclusive range of IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

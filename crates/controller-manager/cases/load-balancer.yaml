@@ -82,8 +82,19 @@ cases:
       Ingress site: {spec: {ingressClassName: kybern}}
       Service web: {metadata: {labels: {service.kubernetes.io/service-proxy-name: kybern-gateway}}}
     want:
-      - {patch: services shop web /status, with: {status: {conditions: [{reason: NodesWithoutIngress}]}}}
+      - {patch: services shop web /status, with: {status: {conditions: [{reason: NodesWithoutIngress}], loadBalancer: {ingress: [{ipMode: Proxy}, {ipMode: Proxy}]}}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
+  - name: a Service that gets a Gateway's label is no longer forwarded
+    key: shop/web
+    with: {Service web: {metadata: {labels: {service.kubernetes.io/service-proxy-name: kybern-gateway}}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}}
+    want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ipMode: Proxy}, {ipMode: Proxy}]}}}}]
+  - name: a deleted Service loses its addresses together with its ports
+    key: shop/web
+    with:
+      Service web:
+        metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [example.com/keep]}
+        status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "81/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}
+    want: [{patch: services shop web /status, with: {status: {conditions: [], loadBalancer: {ingress: null}}}}]
   - name: a Service keeps a port that it had before the first Ingress
     key: shop/web
     with:

@@ -49,7 +49,7 @@ impl<'a> Candidates<'a> {
         family: IpFamily,
     ) -> Self {
         let mut all = Vec::new();
-        let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
+        let protocol = port.protocol_name();
         for slice in slices.filter(|s| s.address_type == family.as_str()) {
             let Some(target_port) = slice.port(&port.name, protocol) else { continue };
             all.extend(slice.endpoints.iter().filter_map(|e| candidate(topology, e, target_port, family)));

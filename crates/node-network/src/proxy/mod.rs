@@ -8,6 +8,8 @@ mod conntrack;
 mod endpoints;
 mod health;
 mod health_server;
+#[cfg(test)]
+mod load_balancer_tests;
 mod model;
 mod port_owners;
 mod protocol;

@@ -340,7 +340,7 @@ fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[Ip
     let spec = &service.spec;
     let mut frontends: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
-    if spec.kind == "LoadBalancer" {
+    if spec.kind == "LoadBalancer" && service.has_load_balancer_port(port) {
         // With `ipMode: Proxy`, traffic must go through the load balancer itself.
         let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
         let ingress = parse_addresses(family, ingress.map(|i| i.ip.as_str()));

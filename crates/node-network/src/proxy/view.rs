@@ -1,5 +1,6 @@
 //! The fields of Services and pods that the proxy reads.
 
+use kybern_api::load_balancer::{PORTS_CONDITION, lists_port};
 use kybern_api::net::IpFamily;
 use serde::Deserialize;
 use std::net::IpAddr;
@@ -16,6 +17,13 @@ pub(super) struct Service {
 }
 
 impl Service {
+    /// Returns false for a port that Kybern's load balancer controller has not assigned yet. Other controllers write no
+    /// condition, and their Services have all ports.
+    pub(super) fn has_load_balancer_port(&self, port: &Port) -> bool {
+        let condition = self.status.conditions.iter().flatten().find(|condition| condition.r#type == PORTS_CONDITION);
+        condition.is_none_or(|condition| lists_port(&condition.message, port.port.into(), port.protocol_name()))
+    }
+
     /// Returns the clients that may use the load balancer. The field takes precedence over the older annotation.
     pub(super) fn source_ranges(&self) -> Vec<&str> {
         let annotation = self.metadata.annotations.as_ref().map_or("", |all| all.source_ranges.trim());
@@ -77,10 +85,24 @@ pub(super) struct Port {
     pub(super) node_port: u16,
 }
 
+impl Port {
+    pub(super) fn protocol_name(&self) -> &str {
+        if self.protocol.is_empty() { "TCP" } else { &self.protocol }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ServiceStatus {
     pub(super) load_balancer: LoadBalancer,
+    conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    message: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

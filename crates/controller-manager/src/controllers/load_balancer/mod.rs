@@ -15,10 +15,11 @@ pub(crate) use nodes::{ingress_port_owners, taken_ingress_ports};
 
 use crate::controllers::ingress as ingress_proxy;
 use index::{has_stale_claim, is_managed, keys_for_service, managed_services};
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, LoadBalancerIngress, Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kybern_api::ingress::gateway::is_gateway_service;
 use kybern_api::load_balancer::{ANNOUNCED_CONDITION, CONFLICT_REASON, POOLS_CONFIG_MAP};
 use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
 use kybern_json::{Value, json};
@@ -140,8 +141,12 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
         return plan_service(context, item, peer_ports);
     }
     let mut plan = Plan::none();
-    if has_stale_claim(item) {
-        plan.add_action(remove_conditions(item, &decode(item)?, &[port_claim::CONDITION]));
+    if has_stale_claim(item)
+        && let Some(conditions) = replace_conditions(&decode(item)?, &[port_claim::CONDITION], Vec::new())
+    {
+        // A finalizer can keep a deleted Service. With addresses but without a claim, it could use any port.
+        let status = json!({"conditions": conditions, "loadBalancer": {"ingress": null}});
+        plan.add_action(patch_status::<Service>(&item.object, status));
     }
     Ok(plan)
 }
@@ -172,10 +177,8 @@ fn plan_service(context: &PlanContext<'_>, item: &Item, peer_ports: &[u16]) -> R
         add_event(&mut plan, WARNING, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
     }
     let mut status = json!({});
-    if current != desired {
-        let entries: Vec<Value> = desired.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-        status["loadBalancer"] =
-            json!({"ingress": if entries.is_empty() { Value::Null } else { Value::from(entries) }});
+    if let Some(ingress) = changed_ingress(item, &service, desired) {
+        status["loadBalancer"] = json!({"ingress": ingress});
     }
     let own_conditions = scope.map(|scope| own_conditions(&service, scope, context)).unwrap_or_default();
     if let Some(conditions) = replace_conditions(&service, &OWN_CONDITIONS, own_conditions) {
@@ -200,6 +203,18 @@ fn plan_service(context: &PlanContext<'_>, item: &Item, peer_ports: &[u16]) -> R
         );
     }
     Ok(plan)
+}
+
+/// Returns the new value of `status.loadBalancer.ingress`, or None if it is up to date.
+fn changed_ingress(item: &Item, service: &Service, addresses: &[IpAddr]) -> Option<Value> {
+    // Service proxies leave addresses in the mode `Proxy` alone, even if the Gateway's label is removed.
+    let mode = if is_gateway_service(&item.object.metadata) { "Proxy" } else { "VIP" };
+    let has_mode = ingress_entries(service).all(|entry| entry.ip_mode.as_deref().unwrap_or("VIP") == mode);
+    if has_mode && assigned_addresses(service) == addresses {
+        return None;
+    }
+    let entries: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": mode})).collect();
+    Some(if entries.is_empty() { Value::Null } else { Value::from(entries) })
 }
 
 /// Returns the conditions of a Service that has its ports in `scope`.
@@ -239,8 +254,12 @@ fn remove_conditions(item: &Item, service: &Service, types: &[&str]) -> Option<A
 
 /// Returns a Service's current load balancer addresses, from `status.loadBalancer.ingress`.
 fn assigned_addresses(service: &Service) -> Vec<IpAddr> {
+    ingress_entries(service).filter_map(|i| i.ip.as_ref()?.parse().ok()).collect()
+}
+
+fn ingress_entries(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
     let entries = service.status.as_ref().and_then(|s| s.load_balancer.as_ref()).and_then(|l| l.ingress.as_ref());
-    entries.into_iter().flatten().filter_map(|i| i.ip.as_ref()?.parse().ok()).collect()
+    entries.into_iter().flatten()
 }
 
 fn service_ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {

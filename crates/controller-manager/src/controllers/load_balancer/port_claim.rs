@@ -5,10 +5,11 @@
 
 use super::{assigned_addresses, service_ports};
 use k8s_openapi::api::core::v1::Service;
+use kybern_api::load_balancer::{PORTS_CONDITION, lists_port};
 use std::collections::BTreeSet;
 
-/// The type of the condition. Its reason is the [`Scope`], and its message lists the ports: `80/TCP, 5000-5009/UDP`.
-pub(super) const CONDITION: &str = "kybern.io/PortsAssigned";
+/// The type of the condition. Its reason is the [`Scope`].
+pub(super) const CONDITION: &str = PORTS_CONDITION;
 
 /// The addresses on which a Service has its ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,13 +47,7 @@ impl<'a> PortClaim<'a> {
 
     /// Returns true if the Service has a port in one of these scopes.
     pub(super) fn covers(&self, (port, protocol): (i32, &str), scopes: &[Scope]) -> bool {
-        let contains_port = |entry: &str| {
-            let range = entry.strip_suffix(protocol)?.strip_suffix('/')?;
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            Some((first.parse().ok()?..=last.parse().ok()?).contains(&port))
-        };
-        scopes.iter().any(|scope| scope.reason() == self.reason)
-            && self.ports.split(", ").any(|entry| contains_port(entry) == Some(true))
+        scopes.iter().any(|scope| scope.reason() == self.reason) && lists_port(self.ports, port, protocol)
     }
 }
 

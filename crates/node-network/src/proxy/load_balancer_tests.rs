@@ -1,0 +1,28 @@
+//! Tests the model's ports for load balancers and for the Services of Gateways.
+
+use super::model::tests::object;
+use super::model::{Frontend, Model};
+use kybern_api::load_balancer::PORTS_CONDITION;
+use kybern_api::object::EventType;
+use kybern_json::{Value, json};
+
+fn load_balancer() -> Value {
+    json!({
+        "spec": {"type": "LoadBalancer", "clusterIPs": ["10.43.0.7"], "ports": [{"port": 80}]},
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"ip": "192.0.2.2"}]}},
+    })
+}
+
+#[test]
+fn a_load_balancer_gets_only_its_assigned_ports() {
+    let (mut model, mut service) = (Model::new("n1", false, &[]), load_balancer());
+    for (name, ports, expected) in
+        [("Other", "", true), (PORTS_CONDITION, "81/TCP, 80/UDP", false), (PORTS_CONDITION, "79-81/TCP", true)]
+    {
+        service["status"]["conditions"] = json!([{"type": name, "message": ports}]);
+        model.apply_service(EventType::Modified, &object("d", "web", &[], service.clone())).unwrap();
+        assert!(model.take_changed().contains("d/web"));
+        let frontend = Frontend::LoadBalancerIp([192, 0, 2, 1].into(), 80);
+        assert_eq!(model.ports("d/web")["d/web:80/tcp"].frontends.contains(&frontend), expected, "{ports}");
+    }
+}
