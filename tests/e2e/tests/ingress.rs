@@ -336,5 +336,8 @@ spec: {{ parentRefs: [{{ name: public }}], hostnames: [{host}], rules: [{{ backe
         assert_eq!(fetch_status(&node, &host, "/").unwrap().trim(), "401");
         eventually("the Ingress is served", || fetch_page(&node, &old_host, "/", &[]));
     }
+    let url = "http://user:secret@gateway-public/";
+    let wget = ["exec", "deploy/web", "--", "timeout", "3", "wget", "-qO-", "--header", &format!("Host: {host}"), url];
+    assert!(eventually("a pod reaches the Gateway's cluster IP", || ns.kubectl(&wget)).starts_with("web-"));
     ns.run(&["delete", "gateway", "public", "--cascade=foreground"]);
 }

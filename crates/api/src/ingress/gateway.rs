@@ -6,8 +6,8 @@ use crate::object::ObjectMeta;
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The controller name in GatewayClasses that Kybern serves.
 pub const CONTROLLER: &str = "kybern.io/gateway";
-/// The label on the Service that holds a Gateway's addresses and ports. The service proxy ignores such a Service, so
-/// its traffic reaches the sockets of the node's Ingress proxy.
+/// The label on the Service that holds a Gateway's addresses and ports. The service proxy forwards only its cluster
+/// IP, so its traffic reaches the sockets of the node's Ingress proxy.
 pub const SERVICE_LABEL: (&str, &str) = ("service.kubernetes.io/service-proxy-name", "kybern-gateway");
 /// Namespace and name of the ConfigMap that lists the hosts that Gateways serve on the nodes' addresses. It has the
 /// format of a [`HostRecord`](super::HostRecord).

@@ -1,8 +1,10 @@
 //! Selects the endpoints for a Service port.
 
-use super::view::Port;
+use super::view::{Port, Service};
 use kybern_api::endpoints::{self, EndpointSlice, Hints};
 use kybern_api::net::IpFamily;
+use kybern_api::object::Object;
+use kybern_api::tree::{list, text};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,12 +20,34 @@ pub struct Endpoint {
     pub local: bool,
 }
 
-/// The name and zone of this node, which topology hints are matched against.
+/// The properties of this node that decide which endpoints it uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NodeTopology {
     pub(super) node: String,
     /// The zone. Empty if the node has none.
     pub(super) zone: String,
+    /// The node's addresses, internal ones first.
+    pub(super) addresses: Vec<IpAddr>,
+}
+
+impl NodeTopology {
+    /// Returns the endpoints of a Gateway's Service: this node if the Gateway listens here, or else all its addresses.
+    pub(super) fn gateway_endpoints(&self, service: &Service, port: u16, family: IpFamily) -> Vec<Endpoint> {
+        let mut ips = service.gateway_addresses(family);
+        if ips.iter().any(|ip| self.addresses.contains(ip)) {
+            ips = self.addresses.iter().copied().filter(|ip| IpFamily::of(*ip) == family).take(1).collect();
+        }
+        ips.sort_unstable();
+        ips.into_iter().map(|ip| Endpoint { ip, port, local: false }).collect()
+    }
+}
+
+/// Returns a node's addresses, internal ones first.
+pub(super) fn node_addresses(node: &Object) -> Vec<IpAddr> {
+    let tree = node.tree().unwrap_or_default();
+    let mut entries = Vec::from_iter(list(&tree, "status.addresses"));
+    entries.sort_by_key(|entry| text(entry, "type") != "InternalIP");
+    entries.into_iter().filter_map(|entry| text(entry, "address").parse().ok()).collect()
 }
 
 /// A usable endpoint with its topology hints.

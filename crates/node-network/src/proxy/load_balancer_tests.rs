@@ -2,6 +2,7 @@
 
 use super::model::tests::object;
 use super::model::{Frontend, Model};
+use kybern_api::ingress::gateway::SERVICE_LABEL;
 use kybern_api::load_balancer::PORTS_CONDITION;
 use kybern_api::object::EventType;
 use kybern_json::{Value, json};
@@ -24,5 +25,27 @@ fn a_load_balancer_gets_only_its_assigned_ports() {
         assert!(model.take_changed().contains("d/web"));
         let frontend = Frontend::LoadBalancerIp([192, 0, 2, 1].into(), 80);
         assert_eq!(model.ports("d/web")["d/web:80/tcp"].frontends.contains(&frontend), expected, "{ports}");
+    }
+}
+
+#[test]
+fn the_cluster_ip_of_a_gateway_leads_to_its_nearest_address() {
+    let (mut model, mut service) = (Model::new("n1", false, &[]), load_balancer());
+    service["metadata"]["labels"][SERVICE_LABEL.0] = SERVICE_LABEL.1.into();
+    for (external_ip, request, expected) in [
+        ("192.0.2.9", "", "192.0.2.1 192.0.2.2"),
+        ("192.0.2.1", "", "10.0.0.1"),
+        ("192.0.2.1", "192.0.2.2", "192.0.2.2"),
+    ] {
+        let addresses =
+            json!([{"type": "ExternalIP", "address": external_ip}, {"type": "InternalIP", "address": "10.0.0.1"}]);
+        let node = object("", "n1", &[], json!({"status": {"addresses": addresses}}));
+        model.apply_node(EventType::Modified, &node).unwrap();
+        service["metadata"]["annotations"]["kybern.io/load-balancer-ips"] = request.into();
+        model.apply_service(EventType::Modified, &object("d", "web", &[SERVICE_LABEL], service.clone())).unwrap();
+        assert!(model.take_changed().contains("d/web"));
+        let port = &model.ports("d/web")["d/web:80/tcp"];
+        assert_eq!(port.frontends, [Frontend::ClusterIp([10, 43, 0, 7].into(), 80)]);
+        assert_eq!(Vec::from_iter(port.cluster_endpoints.iter().map(|e| e.ip.to_string())).join(" "), expected);
     }
 }

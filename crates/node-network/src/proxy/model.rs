@@ -1,13 +1,14 @@
 //! The model from which the proxy's rules are generated. It has an entry for each Service port and each pod host port,
 //! computed from Services, EndpointSlices and pods.
 
-use super::endpoints::{Candidates, Endpoint, NodeTopology};
+use super::endpoints::{Candidates, Endpoint, NodeTopology, node_addresses};
 use super::protocol::Protocol;
 use super::view::{Pod, PodSpec, Port, Service, parse_addresses};
 use crate::slice_index::SliceIndex;
 use hyper::body::Bytes;
 use ipnet::IpNet;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
+use kybern_api::ingress::gateway::is_gateway_service;
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
 use serde::{Deserialize, Serialize};
@@ -123,7 +124,7 @@ impl Model {
     /// Creates an empty model for the node called `node`. `dual_stack` is true if it also has IPv6 pods. `dns` lists
     /// the DNS addresses that the node serves itself.
     pub fn new(node: &str, dual_stack: bool, dns: &[IpAddr]) -> Self {
-        let topology = NodeTopology { node: node.into(), zone: String::new() };
+        let topology = NodeTopology { node: node.into(), ..NodeTopology::default() };
         Self { topology, dual_stack, dns: dns.to_vec(), ..Self::default() }
     }
 
@@ -137,7 +138,8 @@ impl Model {
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let key = object.metadata.key();
-        let is_proxied = event != EventType::Deleted && object.metadata.label(SERVICE_PROXY_NAME_LABEL).is_none();
+        let is_own = object.metadata.label(SERVICE_PROXY_NAME_LABEL).is_none() || is_gateway_service(&object.metadata);
+        let is_proxied = event != EventType::Deleted && is_own;
         let new = is_proxied.then(|| object.deserialize::<Service>()).transpose()?;
         if self.decode_service(&key) != new {
             self.changed_keys.insert(key.clone());
@@ -186,8 +188,12 @@ impl Model {
     /// Never fails. It returns a `Result` only to have the same signature as the other `apply_` methods.
     pub fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let zone = object.metadata.label(ZONE_LABEL).filter(|_| event != EventType::Deleted).unwrap_or_default();
-        if object.metadata.name == self.topology.node && zone != self.topology.zone {
-            self.topology.zone = zone.to_owned();
+        if object.metadata.name != self.topology.node {
+            return Ok(());
+        }
+        let addresses = node_addresses(object);
+        if zone != self.topology.zone || addresses != self.topology.addresses {
+            (self.topology.zone, self.topology.addresses) = (zone.to_owned(), addresses);
             self.changed_keys.extend(self.services.keys().map(ToString::to_string));
         }
         Ok(())
@@ -282,7 +288,10 @@ impl Model {
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
         let ranges = service.source_ranges();
         let seconds = spec.session_affinity_config.client_ip.timeout_seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS);
-        let mut endpoints = candidates.cluster_endpoints();
+        let mut endpoints = match service.belongs_to_gateway() {
+            true => self.topology.gateway_endpoints(service, port.port, family),
+            false => candidates.cluster_endpoints(),
+        };
         let is_unreachable = |e: &Endpoint| self.unreachable_servers.contains(&e.ip);
         if key == API_SERVICE && !endpoints.iter().all(is_unreachable) {
             endpoints.retain(|e| !is_unreachable(e));
@@ -339,6 +348,9 @@ fn cluster_ips_in_family(service: &Service, family: IpFamily) -> Vec<IpAddr> {
 fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
     let spec = &service.spec;
     let mut frontends: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
+    if service.belongs_to_gateway() {
+        return frontends;
+    }
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" && service.has_load_balancer_port(port) {
         // With `ipMode: Proxy`, traffic must go through the load balancer itself.

@@ -1,5 +1,6 @@
 //! The fields of Services and pods that the proxy reads.
 
+use kybern_api::ingress::gateway::SERVICE_LABEL;
 use kybern_api::load_balancer::{PORTS_CONDITION, lists_port};
 use kybern_api::net::IpFamily;
 use serde::Deserialize;
@@ -17,6 +18,20 @@ pub(super) struct Service {
 }
 
 impl Service {
+    /// Returns true for the Service of one of Kybern's Gateways.
+    pub(super) fn belongs_to_gateway(&self) -> bool {
+        self.metadata.labels.as_ref().is_some_and(|labels| labels.proxy_name == SERVICE_LABEL.1)
+    }
+
+    /// Returns the addresses of the Service's Gateway. One that asks for a node's address listens only there, although
+    /// its Service has those of all nodes.
+    pub(super) fn gateway_addresses(&self, family: IpFamily) -> Vec<IpAddr> {
+        let request = self.metadata.annotations.as_ref().map_or("", |all| all.requested_ips.as_str());
+        let requested = parse_addresses(family, request.split(',').map(str::trim));
+        let assigned = parse_addresses(family, self.status.load_balancer.ingress.iter().map(|entry| entry.ip.as_str()));
+        assigned.into_iter().filter(|ip| request.is_empty() || requested.contains(ip)).collect()
+    }
+
     /// Returns false for a port that Kybern's load balancer controller has not assigned yet. Other controllers write no
     /// condition, and their Services have all ports.
     pub(super) fn has_load_balancer_port(&self, port: &Port) -> bool {
@@ -37,12 +52,21 @@ impl Service {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 struct ServiceMetadata {
     annotations: Option<ServiceAnnotations>,
+    labels: Option<ServiceLabels>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+struct ServiceLabels {
+    #[serde(default, rename = "service.kubernetes.io/service-proxy-name")]
+    proxy_name: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 struct ServiceAnnotations {
     #[serde(default, rename = "service.beta.kubernetes.io/load-balancer-source-ranges")]
     source_ranges: String,
+    #[serde(default, rename = "kybern.io/load-balancer-ips")]
+    requested_ips: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
