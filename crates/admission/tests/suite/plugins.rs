@@ -20,6 +20,25 @@ fn admitted_spec(lister: &FakeLister, pod: Value) -> Value {
 }
 
 #[test]
+fn only_the_gateway_controller_changes_the_label_of_its_services() {
+    let service = |proxy: &str| json!({"metadata": {"labels": {"service.kubernetes.io/service-proxy-name": proxy}}});
+    let own = "kybern-gateway";
+    for (old, new, is_allowed) in [
+        (None, own, false),
+        (Some("x"), own, false),
+        (Some(own), "x", false),
+        (Some(own), own, true),
+        (None, "x", true),
+    ] {
+        let operation = if old.is_some() { Operation::Update } else { Operation::Create };
+        let tenant = TestRequest { resource: "services", operation, old: old.map(service), ..TestRequest::default() };
+        assert_eq!(tenant.send(&FakeLister::new(), service(new)).is_ok(), is_allowed, "{old:?} to {new}");
+        let controller = TestRequest { permissions: &["patch "], ..tenant };
+        assert!(controller.send(&FakeLister::new(), service(new)).is_ok());
+    }
+}
+
+#[test]
 fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
     let lister = FakeLister::new();
     let send_config_map = |namespace: &'static str, operation| {
