@@ -46,6 +46,9 @@ const NAMES_WITHOUT_EFFECT: [(&str, &str); 3] = [
     ("runtimes", "a cluster has only the RuntimeClasses that you create"),
 ];
 
+/// Components that are newer than manifests. Their names may already be in use to disable or skip a user's manifest.
+const NAMES_SHARED_WITH_MANIFESTS: [&str; 2] = ["gateway", "helm-controller"];
+
 /// Returns the components with these names. Skips the names in `NAMES_WITHOUT_EFFECT`.
 ///
 /// # Errors
@@ -72,14 +75,25 @@ pub(super) fn split_components_and_manifests(
     names: Vec<String>,
     has_manifest: impl Fn(&str) -> bool,
 ) -> (Vec<String>, Vec<String>) {
-    names.into_iter().partition(|name: &String| {
+    let (components, mut manifests): (Vec<String>, Vec<String>) = names.into_iter().partition(|name: &String| {
         let is_known = find_component(name).is_some()
             || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
         let is_similar = suggestion::closest(name, COMPONENTS_BY_NAME.map(|(known_name, _)| known_name)).is_some();
-        // These components are newer than manifests, so a manifest that was disabled by its name must stay disabled.
-        let is_manifest = matches!(name.as_str(), "gateway" | "helm-controller") && has_manifest(name);
-        (is_known && !is_manifest) || (is_similar && !has_manifest(name))
-    })
+        is_known || (is_similar && !has_manifest(name))
+    });
+    let is_both = |name: &&String| NAMES_SHARED_WITH_MANIFESTS.contains(&name.as_str()) && has_manifest(name);
+    manifests.extend(components.iter().filter(is_both).cloned());
+    (components, manifests)
+}
+
+/// Returns a warning for each name that disables both a component and a manifest.
+pub(super) fn shared_name_warnings(components: &[String], manifests: &[String]) -> Vec<String> {
+    let warning = |name: &String| {
+        format!(
+            "--disable {name} disables both the built-in component and your manifest; to keep one, rename the manifest"
+        )
+    };
+    components.iter().filter(|name| manifests.contains(name)).map(warning).collect()
 }
 
 /// Returns a warning for each of `names` that is listed in `NAMES_WITHOUT_EFFECT`.
@@ -96,8 +110,11 @@ pub(super) fn skipped_components(manifests_dir: &Path) -> Vec<Component> {
     let entries = std::fs::read_dir(manifests_dir).into_iter().flatten().flatten();
     let component = |file: std::fs::DirEntry| {
         let name = file.file_name().into_string().ok()?;
-        let (component_name, _) = name.strip_suffix(SKIP_SUFFIX)?.rsplit_once('.')?;
-        find_component(component_name)
+        let manifest = name.strip_suffix(SKIP_SUFFIX)?;
+        let (component_name, _) = manifest.rsplit_once('.')?;
+        let skips_manifest =
+            NAMES_SHARED_WITH_MANIFESTS.contains(&component_name) && manifests_dir.join(manifest).exists();
+        find_component(component_name).filter(|_| !skips_manifest)
     };
     entries.filter_map(component).collect()
 }
@@ -115,9 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_called_gateway_stays_disabled() {
-        assert_eq!(split_components_and_manifests(names(&["gateway"]), |_| true).1, ["gateway"]);
-        assert_eq!(split_components_and_manifests(names(&["gateway"]), |_| false).0, ["gateway"]);
+    fn a_manifest_called_gateway_is_disabled_with_the_component_and_a_warning() {
+        for count in [0, 1] {
+            let (components, manifests) = split_components_and_manifests(names(&["gateway"]), |_| count > 0);
+            assert_eq!(components, ["gateway"]);
+            assert_eq!([manifests.len(), shared_name_warnings(&components, &manifests).len()], [count; 2]);
+        }
     }
 
     #[test]
@@ -142,7 +162,14 @@ mod tests {
     fn skip_files_disable_components() {
         let dir = tempfile::tempdir().unwrap();
         assert!(skipped_components(&dir.path().join("none")).is_empty());
-        for name in ["traefik.yaml.skip", "coredns.yaml", "web.yaml.skip", "servicelb.skip"] {
+        for name in [
+            "traefik.yaml.skip",
+            "coredns.yaml",
+            "web.yaml.skip",
+            "servicelb.skip",
+            "gateway.yaml",
+            "gateway.yaml.skip",
+        ] {
             std::fs::write(dir.path().join(name), "").unwrap();
         }
         assert_eq!(skipped_components(dir.path()), [Component::Ingress]);

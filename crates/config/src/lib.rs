@@ -221,6 +221,7 @@ impl ServerConfig {
         let has_manifest = |name: &str| kybern_manifests::has_manifest(&data_dir, name);
         let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
         warnings.extend(component_warnings(&disable));
+        warnings.extend(components::shared_name_warnings(&disable, &disabled_manifests));
         for name in disabled_manifests.iter().filter(|name| !has_manifest(name.as_str())) {
             warnings.push(format!("--disable {name} has no effect: no component or manifest has this name"));
         }

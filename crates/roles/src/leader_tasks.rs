@@ -4,6 +4,7 @@
 use super::bootstrap;
 use super::built_in_crds;
 use super::certificates::{self, CertificateManager};
+use super::disabled_components;
 use super::join_tokens;
 use super::live_settings::wait_for_change;
 use super::request_metrics::RequestMetrics;
@@ -104,6 +105,7 @@ impl LeaderTasks {
                     cancel.run_until_cancelled(tasks.bootstrap()).await;
                     bootstrapped.cancel();
                     cancel.run_until_cancelled(tasks.ensure_built_in_crds(term)).await;
+                    cancel.run_until_cancelled(tasks.withdraw_disabled_components(term)).await;
                 }
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
@@ -213,6 +215,11 @@ impl LeaderTasks {
     async fn ensure_built_in_crds(&self, term: u64) {
         let writer = Writer::new(Arc::new(self.api.loopback_transport()), built_in_crds::FIELD_MANAGER, term);
         built_in_crds::ensure_all(&writer, &self.disabled_components).await;
+    }
+
+    async fn withdraw_disabled_components(&self, term: u64) {
+        let writer = Writer::new(Arc::new(self.api.loopback_transport()), disabled_components::FIELD_MANAGER, term);
+        disabled_components::withdraw(&writer, &self.disabled_components).await;
     }
 
     async fn create_default_objects(&self) -> anyhow::Result<()> {

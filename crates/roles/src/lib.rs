@@ -4,6 +4,7 @@ pub mod agent;
 mod bootstrap;
 mod built_in_crds;
 pub mod certificates;
+mod disabled_components;
 mod etcd;
 pub mod external;
 mod join;
