@@ -61,6 +61,14 @@ cases:
       Gateway g: {spec: {listeners: [{name: web, protocol: HTTP, port: 22}]}}
       HTTPRoute r: {spec: {hostnames: [a.test, new.test]}}
     want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n"}}}]
+  - name: a route for another namespace's host gets an event
+    key: "status "
+    objects:
+      - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: own}, spec: {controller: kybern.io/ingress}}
+      - {kind: Ingress, apiVersion: networking.k8s.io/v1, metadata: {name: i, namespace: other}, spec: {ingressClassName: own, rules: [{host: a.test}]}}
+    want:
+      - {event: 'Warning Conflict: on the ports of Ingresses, host "a.test" belongs to Ingress other/i'}
+      - {batch: [{}, {}, {}]}
   - name: statuses are written
     key: "status "
     want:

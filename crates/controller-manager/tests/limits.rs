@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use kybern_api::environment::{Clock, SystemIdGenerator};
 use kybern_api::error::{Reason, Status};
+use kybern_api::kind::KindDef;
 use kybern_api::object::Object;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{List, MERGE_PATCH, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -17,7 +18,7 @@ use kybern_controller_manager::{CertificateSigner, Config, definitions, run};
 use kybern_json::{Value, json};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +28,17 @@ use tokio_util::sync::CancellationToken;
 const MAX_WRITES: usize = 80;
 /// Maximum number of events that one controller may record in such a minute.
 const MAX_EVENTS: usize = 50;
+
+/// The kinds of Gateway API, without which the Gateway controller does nothing.
+static GATEWAY_KINDS: LazyLock<Arc<[Arc<KindDef>]>> = LazyLock::new(|| {
+    let establish = |mut definition: Value| {
+        let conditions = ["NamesAccepted", "Established"].map(|name| json!({"type": name, "status": "True"}));
+        definition["status"] = json!({"acceptedNames": definition["spec"]["names"], "conditions": conditions});
+        let custom_kind = kybern_extensions::kind::custom_kind(&definition.to_string().into()).expect("a definition");
+        custom_kind.expect("accepted names").defs.swap_remove(0)
+    };
+    kybern_gateway::definitions::all().into_iter().map(establish).collect()
+});
 
 /// The writes that the API rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,7 +187,7 @@ impl Cluster {
             term: 1,
             server_name: "s1_1".into(),
             controller_metrics: Default::default(),
-            custom_kinds: tokio::sync::watch::channel(Arc::from([])).1,
+            custom_kinds: tokio::sync::watch::channel(GATEWAY_KINDS.clone()).1,
             aggregated_resources: tokio::sync::watch::channel(Arc::default()).1,
             peer_ports: tokio::sync::watch::channel(Vec::new()).1,
             disabled: Vec::new(),
@@ -188,7 +200,11 @@ impl Cluster {
         for mut object in objects {
             let (api_version, kind) = (object["apiVersion"].as_str().unwrap_or("v1"), object["kind"].as_str());
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-            let kind_def = kybern_api::kinds::by_kind(group, kind.expect("a kind")).expect("a known kind");
+            let kind = kind.expect("a kind");
+            let kind_def: &KindDef = match GATEWAY_KINDS.iter().find(|def| def.kind == kind) {
+                Some(custom) => custom,
+                None => kybern_api::kinds::by_kind(group, kind).expect("a known kind"),
+            };
             let resource = Resource::new(group, version, &kind_def.plural);
             let meta = &mut object["metadata"];
             if meta["creationTimestamp"].is_null() {
@@ -265,8 +281,6 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         let is_idle = |name: &&str| rejected == RejectedWrites::All && !first_minute.contains_key(*name);
         // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
-        // The Gateway controller waits for its custom kinds, which this cluster lacks.
-        let writers = writers.filter(|name| *name != "gateway-controller");
         let idle_controllers: Vec<&str> = writers.filter(is_idle).collect();
         assert!(idle_controllers.is_empty(), "these controllers attempted no writes: {idle_controllers:?}");
         let second_minute = cluster.count_writes_for_a_minute().await;

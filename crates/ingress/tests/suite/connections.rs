@@ -145,3 +145,25 @@ async fn an_upgrade_to_another_version_of_http_is_not_forwarded() {
         assert!(read_until(&mut client, "\r\n").await.contains(" 502 "), "{protocols}");
     }
 }
+
+#[tokio::test]
+async fn slow_clients_delay_nobody_and_are_disconnected() {
+    let (proxy, backend) = start().await;
+    let upload = "POST / HTTP/1.1\r\nhost: a.example.com\r\ncontent-length: 9\r\n\r\npart";
+    let (uploader, _upstream) = open(&proxy, &backend, upload).await;
+    let mut slow_clients = vec![uploader];
+    for (address, start) in [(proxy.http, ""), (proxy.http, "GET / HTTP/1.1\r\nhost"), (proxy.https, "\x16\x03")] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        write(&mut client, start).await;
+        slow_clients.push(client);
+    }
+    let (mut client, mut upstream) = open(&proxy, &backend, GET).await;
+    respond(&mut upstream, OK).await;
+    assert!(read_until(&mut client, "ok").await.starts_with("HTTP/1.1 200"));
+    // From here on, the clock skips to the next timer whenever all tasks wait.
+    tokio::time::pause();
+    for (index, mut client) in slow_clients.into_iter().enumerate() {
+        let day = std::time::Duration::from_secs(86_400);
+        assert!(tokio::time::timeout(day, client.read_to_end(&mut Vec::new())).await.is_ok(), "client {index}");
+    }
+}
