@@ -152,7 +152,7 @@ pub struct Rule {
     pub filters: Box<[Filter]>,
     pub backend_refs: Box<[BackendRef]>,
     pub timeouts: Timeouts,
-    pub retry: Option<IgnoredAny>,
+    pub retry: Option<Box<Retry>>,
     pub session_persistence: Option<IgnoredAny>,
 }
 
@@ -171,10 +171,30 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
+    /// Returns the timeout for a request with all its retries.
+    pub fn with_retries(&self) -> Option<Duration> {
+        self.request.as_deref().map(parse_duration).filter(|timeout| !timeout.is_zero())
+    }
+
     /// Returns the shorter timeout. Zero stands for no timeout.
     pub fn shortest(&self) -> Option<Duration> {
         let timeouts = self.request.iter().chain(&self.backend_request).map(|text| parse_duration(text));
         timeouts.min_by_key(|timeout| (timeout.is_zero(), *timeout))
+    }
+}
+
+/// Only the definitions of the experimental channel have this field.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct Retry {
+    pub codes: Box<[u16]>,
+    pub attempts: Option<i64>,
+    backoff: Option<SmolStr>,
+}
+
+impl Retry {
+    pub fn backoff(&self) -> Option<Duration> {
+        self.backoff.as_deref().map(parse_duration)
     }
 }
 

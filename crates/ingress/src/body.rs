@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
-/// Maximum size of a body that is copied for mirrors.
+/// Maximum size of a body that is copied for mirrors and retries.
 const MAX_COPY_BYTES: usize = 256 << 10;
 
 /// Reasons why a body ends early.
@@ -45,7 +45,7 @@ impl BodyState {
             return;
         }
         self.copied.extend_from_slice(data);
-        if self.copied.len() > MAX_COPY_BYTES {
+        if self.copied.len() > MAX_COPY_BYTES || self.copy_receivers.iter().all(oneshot::Sender::is_closed) {
             (self.copied, self.copy_receivers) = Default::default();
         } else if self.has_ended || self.body.is_end_stream() {
             let bytes = Bytes::from(std::mem::take(&mut self.copied));

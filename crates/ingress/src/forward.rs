@@ -25,7 +25,8 @@ use tokio_util::task::TaskTracker;
 /// attempt may hit an idle connection that has just been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
 
-const TIMED_OUT: ErrorResponse = ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time");
+pub(crate) const TIMED_OUT: ErrorResponse =
+    ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time");
 
 /// The connections to endpoints.
 #[derive(Debug)]
@@ -183,6 +184,11 @@ impl Upstream {
 }
 
 impl UpstreamRequest<'_> {
+    /// Returns the same request with another body, and without an upgrade.
+    pub(crate) fn with_body(&self, body: bytes::Bytes) -> Self {
+        Self { path: self.path.clone(), body: body.into(), upgrade: None, ..*self }
+    }
+
     fn build_for_endpoint(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
         let mut request = Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();

@@ -11,7 +11,7 @@
 //!   host, its Gateway decides which namespaces may share it.
 //! - An invalid Ingress, Secret or Service only affects the requests that depend on it.
 //! - Without an Ingress or a Gateway to serve, no port is open and no endpoints are watched.
-//! - At most one frame of a request's body is in memory, unless the request is mirrored.
+//! - At most one frame of a request's body is in memory, unless the request is mirrored or its route has retries.
 
 mod access;
 pub mod backend;

@@ -219,6 +219,9 @@ impl Proxy {
             body,
             is_client_tls: request.client.connection.tls,
         };
+        if let Some(retry) = &target.retry {
+            return Box::pin(retry.send(&self.upstream, upstream_request)).await;
+        }
         match target.total_timeout {
             Some(timeout) => Box::pin(self.upstream.send_within(timeout, upstream_request)).await,
             None => self.upstream.send(upstream_request).await,

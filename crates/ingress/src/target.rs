@@ -5,6 +5,7 @@ use crate::backend::Backend;
 use crate::backend_tls::BackendTls;
 use crate::canary::CanaryTarget;
 use crate::gateway::filters::Filter;
+use crate::gateway::retry::RetryPolicy;
 use crate::metrics::{RouteLabels, RouteSeries};
 use crate::proxy::ErrorResponse;
 use kybern_api::ingress::{Backend as ServiceRef, Settings};
@@ -37,6 +38,7 @@ pub struct Target {
     pub(crate) filters: Vec<Filter>,
     /// The time within which the whole response must arrive.
     pub(crate) total_timeout: Option<Duration>,
+    pub(crate) retry: Option<Box<RetryPolicy>>,
     pub(crate) canary: OnceLock<Box<CanaryTarget>>,
 }
 
@@ -55,6 +57,7 @@ impl Target {
             failure: None,
             filters: Vec::new(),
             total_timeout: None,
+            retry: None,
             canary: OnceLock::new(),
         }
     }

@@ -2,6 +2,7 @@
 
 use super::filters::{Filter, Mirror};
 use super::matching::RequestMatcher;
+use super::retry::RetryPolicy;
 use super::{GatewayPort, GatewayTable, GatewayWatches, Listener, Route, Rule, server_tls};
 use crate::access::Guard;
 use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS};
@@ -30,6 +31,8 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of mirrored requests that one namespace has in progress.
 const MAX_MIRRORED_REQUESTS: usize = 64;
+/// Maximum number of request bodies that one namespace keeps for retries.
+const MAX_RETRY_BODIES: usize = 64;
 const INVALID_BACKEND: ErrorResponse =
     ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend; see its status");
 const INVALID_RULE: ErrorResponse =
@@ -48,6 +51,7 @@ pub(crate) struct GatewayCaches {
     server_tls: WeakCache<ServerTlsKey, ServerConfig>,
     /// By whether the route is for gRPC, and by timeout.
     settings: WeakCache<(bool, Option<Duration>), Settings>,
+    retry_permits: WeakCache<SmolStr, Semaphore>,
     mirror_permits: WeakCache<SmolStr, Semaphore>,
 }
 
@@ -276,8 +280,15 @@ impl Builder<'_> {
         let endpoints = self.resolver.backend(&backend.service, (Port::Number(backend.port), backend.transport));
         let tls = backend.policy.and_then(|policy| self.backend_tls(policy, context.gateway));
         let failure = (backend.policy.is_some() && tls.is_none()).then_some(INVALID_TLS);
+        let retry = rule.retry.as_ref().map(|retry| {
+            let namespace = header.name.namespace.clone();
+            let permits =
+                self.resolver.gateway.retry_permits.get_or_create(namespace, || Semaphore::new(MAX_RETRY_BODIES));
+            Box::new(RetryPolicy::new(retry, &rule.timeouts, permits))
+        });
         Target {
             tls,
+            retry,
             failure,
             total_timeout: timeout.filter(|timeout| !timeout.is_zero()),
             ..Target::new(endpoints, settings)

@@ -6,6 +6,7 @@
 mod build;
 pub(crate) mod filters;
 mod matching;
+pub(crate) mod retry;
 mod server_tls;
 mod watches;
 

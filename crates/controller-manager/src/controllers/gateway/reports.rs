@@ -126,13 +126,11 @@ fn problems<'a>(model: &Model<'a>, cluster: &mut ClusterView<'_>) -> Vec<(&'a He
             .flat_map(|settings| policy::access_problems(&settings.access, &object.name.namespace, cluster.view));
         problems.extend(annotations.chain(access).map(|(reason, message)| (object, reason, message)));
     }
-    for route in
-        routes().filter(|route| route.spec.rules.iter().any(|rule| rule.retry.or(rule.session_persistence).is_some()))
-    {
+    for route in routes().filter(|route| route.spec.rules.iter().any(|rule| rule.session_persistence.is_some())) {
         problems.push((
             &route.header,
             "UnsupportedField",
-            "the experimental fields retry and sessionPersistence have no effect".into(),
+            "the experimental field sessionPersistence has no effect".into(),
         ));
     }
     let hosts = shared_hosts(model, cluster);

@@ -110,7 +110,8 @@ async fn serve(
     auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await
 }
 
-/// The request header `x-NAME` tells the backend `NAME` which status to send, or to `hang`.
+/// The request header `x-NAME` tells the backend `NAME` which status to send, or to `hang`. A list has one entry for
+/// each request with the same path.
 async fn respond(
     name: &'static str,
     mut facts: Vec<String>,
@@ -120,14 +121,15 @@ async fn respond(
     let (head, body) = request.into_parts();
     let body = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let status = header(&format!("x-{name}")).unwrap_or("200");
-    if status == "hang" {
-        std::future::pending::<()>().await;
-    }
     let path = head.uri.path_and_query().expect("a path");
+    let earlier = log.lock().iter().filter(|facts| facts.contains(&format!("path {path}"))).count();
+    let status = header(&format!("x-{name}")).and_then(|list| list.split(' ').cycle().nth(earlier)).unwrap_or("200");
     facts.extend([format!("path {path}"), format!("{:?}", head.version), format!("body {body}")]);
     facts.extend(header_facts('>', &head.headers));
     log.lock().push(facts.clone());
+    if status == "hang" {
+        std::future::pending::<()>().await;
+    }
     let mut response = Response::builder().status(status).header("x-from", name).header("x-extra", "1");
     if name == "auth" {
         let [method, url] = ["x-original-method", "x-original-url"].map(|name| header(name).unwrap_or_default());
