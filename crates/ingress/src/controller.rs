@@ -10,6 +10,7 @@ use crate::resolver::{Caches, Resolver};
 use crate::routes::Table;
 use crate::secrets::ObjectWatches;
 use crate::tls::{self, Certificates};
+use kybern_api::ingress::acme::{CHALLENGES_CONFIG_MAP, Challenge};
 use kybern_api::ingress::gateway::{CLAIMS_CONFIG_MAP, is_gateway_service};
 use kybern_api::ingress::{self as api, HOSTS_CONFIG_MAP, HostOwners, HostRecord, POLICY_CONFIG_MAP, ProxyPolicy};
 use kybern_api::object::Object;
@@ -81,7 +82,8 @@ impl Ingress {
         let extract: ExtractFn = Arc::new(parse_ingress);
         let ingresses = start_informer("networking.k8s.io", "ingresses", Selection::default(), Some(extract));
         let classes = start_informer("networking.k8s.io", "ingressclasses", Selection::default(), None);
-        let config_maps = [HOSTS_CONFIG_MAP, POLICY_CONFIG_MAP, CLAIMS_CONFIG_MAP].map(|(namespace, name)| {
+        let config_maps = [HOSTS_CONFIG_MAP, POLICY_CONFIG_MAP, CLAIMS_CONFIG_MAP, CHALLENGES_CONFIG_MAP];
+        let config_maps = config_maps.map(|(namespace, name)| {
             let selection = Selection {
                 namespace: namespace.into(),
                 fields: format!("metadata.name={name}"),
@@ -328,6 +330,11 @@ impl Controller {
                 sockets.extend(&table.gateways.sockets);
             }
             None => (self.gateway_watches, self.resolver.gateway) = Default::default(),
+        }
+        table.challenges = self.config_map(CHALLENGES_CONFIG_MAP, Challenge::list).unwrap_or_default();
+        // A Gateway on the nodes' addresses gets certificates without an HTTP listener.
+        if !table.gateways.tcp.is_empty() && table.challenges.iter().any(|challenge| challenge.gateway.is_none()) {
+            sockets.insert((self.config.http, PortRole::Http));
         }
         let secrets = &mut self.resolver.secrets;
         let certificates = table

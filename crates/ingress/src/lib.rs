@@ -14,6 +14,7 @@
 //! - At most one frame of a request's body is in memory, unless the request is mirrored or its route has retries.
 
 mod access;
+mod acme;
 pub mod backend;
 mod backend_tls;
 mod body;

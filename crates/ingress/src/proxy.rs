@@ -10,7 +10,7 @@ use crate::request::ClientRequest;
 use crate::routes::{RouteMatch, Table};
 use crate::target::Target;
 use crate::tls::Certificates;
-use crate::{canary, client_address, cors, path, rewrite};
+use crate::{acme, canary, client_address, cors, path, rewrite};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
@@ -156,6 +156,9 @@ impl Proxy {
         }
         let decoded_path = path::normalize(uri.path());
         check_unambiguous(&decoded_path)?;
+        if let Some(response) = acme::respond(table, peer, &request.host, &decoded_path) {
+            return Ok(response);
+        }
         let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
         *matched_target = Some(target);
         target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;

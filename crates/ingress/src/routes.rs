@@ -13,6 +13,7 @@ use crate::headers::ClientInfo;
 use crate::metrics;
 use crate::path::normalize;
 use crate::target::{Sampler, Target};
+use kybern_api::ingress::acme::Challenge;
 use kybern_api::ingress::{
     Backend as ServiceRef, HostOwners, Ingress, Path, PathRegex, PathType, ProxyPolicy, RegexQuota, RuleOwnership,
     literal_start, wildcard_for,
@@ -102,6 +103,7 @@ pub struct Table {
     regexes: Regexes,
     pub(crate) gateways: GatewayTable,
     pub(crate) policy: Arc<ProxyPolicy>,
+    pub(crate) challenges: Vec<Challenge>,
     /// Each owned host with the Secrets that may contain its certificate, in order of preference.
     pub tls_secrets: Vec<(SmolStr, Vec<NamespacedName>)>,
 }

@@ -2,6 +2,7 @@
 //! which Ingress owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
 
 mod access;
+pub mod acme;
 pub mod gateway;
 mod hosts;
 mod ownership;

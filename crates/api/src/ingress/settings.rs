@@ -3,7 +3,7 @@
 
 use super::restrictions::restricts_access;
 use super::values::{self, SetResult};
-use super::{AccessRules, Canary, Cors, ProxyTls, Redirects, SessionCookie};
+use super::{AccessRules, Canary, Cors, ProxyTls, Redirects, SessionCookie, acme};
 use crate::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const PREFIXES: [&str; 4] = [PREFIX, NGINX_PREFIX, "traefik.ingress.kubernetes.i
 const MANIFEST_ANNOTATION: &str = "kybern.io/manifest";
 const REWRITE_TARGET: &str = "rewrite-target";
 /// Annotations that ingress-nginx does not have. All others are also accepted with its prefix.
-const NOT_IN_NGINX: [&str; 3] = ["sticky-sessions", "share-wildcards", "proxy-timeout"];
+const NOT_IN_NGINX: [&str; 4] = ["acme", "sticky-sessions", "share-wildcards", "proxy-timeout"];
 /// Default timeout for connecting to an endpoint. It is short because pods are on the cluster network.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time within which a backend must start its response.
@@ -171,6 +171,7 @@ impl Settings {
                 return Ok(true);
             }
             Ok(settings.set(name, value)?
+                || acme::check_annotation("Ingress", name, value)?
                 || settings.access.set(name, value, namespace)?
                 || settings.redirects.set(name, value)?
                 || settings.session_cookie.set(name, value)?
@@ -182,13 +183,15 @@ impl Settings {
         (settings, problems)
     }
 
-    /// Like [`Self::from_annotations`] for a kind of Gateway API, whose only annotations are the access rules.
+    /// Like [`Self::from_annotations`] for a kind of Gateway API, whose only settings are the access rules.
     pub fn from_access_annotations(
         annotations: &BTreeMap<String, String>,
         kind: &str,
         namespace: &str,
     ) -> (Self, Vec<AnnotationProblem>) {
-        Self::parse(annotations, kind, &mut |settings, name, value| settings.access.set(name, value, namespace))
+        Self::parse(annotations, kind, &mut |settings, name, value| {
+            Ok(settings.access.set(name, value, namespace)? || acme::check_annotation(kind, name, value)?)
+        })
     }
 
     /// Returns true if some requests may be denied.

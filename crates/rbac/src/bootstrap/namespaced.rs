@@ -17,6 +17,7 @@ const ROLES: &[(&str, &str, &[CompactRule])] = &[
             ("core", "configmaps=kybern-ingress-hosts", "get list watch"),
             ("core", "configmaps=kybern-gateway-hosts", "get list watch"),
             ("core", "configmaps=kybern-ingress", "get list watch"),
+            ("core", "configmaps=kybern-acme-challenges", "get list watch"),
         ],
     ),
     ("kube-system", "system:controller:bootstrap-signer", &[("core", "secrets", "get list watch")]),

@@ -112,6 +112,11 @@ async fn run_file(name: &str) {
 }
 
 #[tokio::test]
+async fn acme() {
+    run_file("acme").await;
+}
+
+#[tokio::test]
 async fn ingress_access() {
     run_file("ingress-access").await;
 }
