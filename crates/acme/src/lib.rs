@@ -1,0 +1,1 @@
+//! Automatic certificates for Ingresses and Gateways, from an ACME certificate authority (RFC 8555).
