@@ -1,6 +1,7 @@
 //! Reads the state of a cluster and explains its problems, each in one sentence with the cause and the remedy. All
 //! explanations are pure functions of the state.
 
+mod acme;
 mod certificates;
 mod extensions;
 mod load_balancers;
@@ -70,10 +71,11 @@ impl std::fmt::Display for Problem {
 
 /// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let finders: [fn(&ClusterState) -> Vec<Problem>; 8] = [
+    let finders: [fn(&ClusterState) -> Vec<Problem>; 9] = [
         servers::find_problems,
         nodes::find_problems,
         extensions::find_problems,
+        acme::find_problems,
         certificates::find_problems,
         manifests::find_problems,
         volumes::find_problems,

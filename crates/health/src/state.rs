@@ -16,13 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The resources that are read, each as group, version, plural and field selector.
-pub(super) const RESOURCES: [(&str, &str, &str, &str); 12] = [
+pub(super) const RESOURCES: [(&str, &str, &str, &str); 13] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
     ("", "v1", "persistentvolumeclaims", ""),
     ("", "v1", "services", ""),
     ("", "v1", "events", "type=Warning"),
     ("", "v1", "secrets", "type=kubernetes.io/tls"),
+    ("", "v1", "configmaps", super::acme::FIELD_SELECTOR),
     ("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations", ""),
     ("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations", ""),
     ("apiregistration.k8s.io", "v1", "apiservices", ""),

@@ -1,0 +1,35 @@
+//! Passes on the problems that the controller for automatic certificates has published.
+
+use super::{ClusterState, Problem, items, text};
+use kybern_json::Value;
+
+/// Selects the [`STATUS_CONFIG_MAP`](kybern_api::ingress::acme::STATUS_CONFIG_MAP).
+pub(super) const FIELD_SELECTOR: &str = "metadata.namespace=kube-system,metadata.name=kybern-acme-status";
+
+pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
+    let Some(status) = state.list("configmaps").first() else { return Vec::new() };
+    let problems: Value = kybern_json::from_str(text(&status["data"]["problems"])).unwrap_or_default();
+    let read = |entry: &Value| Problem::new(text(&entry["subject"]), text(&entry["cause"]), text(&entry["remedy"]));
+    items(&problems).iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::single_problem_text;
+    use super::*;
+    use kybern_json::json;
+
+    #[test]
+    fn published_problems_are_reported() {
+        let (namespace, name) = kybern_api::ingress::acme::STATUS_CONFIG_MAP;
+        assert_eq!(FIELD_SELECTOR, format!("metadata.namespace={namespace},metadata.name={name}"));
+        let one = r#"[{"subject": "Ingress shop/web", "cause": "cannot get a certificate", "remedy": "wait"}]"#;
+        for (problems, expected) in [(one, "Ingress shop/web cannot get a certificate; wait"), ("", "")] {
+            let objects = [("configmaps", vec![json!({"data": {"problems": problems}})])].into();
+            assert_eq!(
+                single_problem_text(&find_problems(&ClusterState { objects, ..ClusterState::default() })),
+                expected
+            );
+        }
+    }
+}
