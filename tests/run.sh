@@ -11,6 +11,7 @@ deploy/setup.sh
 . tests/support/prerequisites.sh
 provide_node
 provide_cargo_deny
+provide_package pebble pebble -help
 provide KUBECTL recent_kubectl
 tests/lint/run.sh
 tests/packaging/install-script.sh
