@@ -19,6 +19,8 @@ pub const CLIENT_CA_CONFIG_MAP: &str = "extension-apiserver-authentication";
 /// The key in `CLIENT_CA_CONFIG_MAP` that holds the CA certificates for verifying client certificates and kubelet
 /// serving certificates, in PEM format.
 pub const CLIENT_CA_KEY: &str = "client-ca-file";
+/// The start of the names of the ClusterTrustBundles that hold the CA certificates for verifying servers.
+pub const SERVING_BUNDLE_PREFIX: &str = "kubernetes.io:kube-apiserver-serving:";
 /// The annotation in which a Node reports the last rotation step that it has completed.
 pub const GENERATION_ANNOTATION: &str = "kybern.io/certificates";
 /// The user group for nodes whose certificate has expired. Its members may only request a new certificate.

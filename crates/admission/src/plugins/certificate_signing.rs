@@ -2,7 +2,7 @@
 
 use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
-use kybern_api::attributes::Attributes;
+use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use kybern_json::Value;
 
@@ -29,15 +29,28 @@ impl Plugin for CertificateSigning {
     }
 }
 
-/// Checks that the user may perform `verb` on the signer that the stored CSR names. The permission can be for the
-/// signer's name or for its whole domain (`example.com/*`).
+/// Checks that the user may perform `verb` on the signer that the stored CSR names.
 pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
     // Read the signer from the stored CSR, because the updated CSR could name another signer.
     let signer = req.old.map(|old| text(old, "/spec/signerName")).unwrap_or_default();
+    if is_allowed_for_signer(req.user, verb, signer, ctx.is_allowed) {
+        return Ok(());
+    }
+    Err(req.forbidden(&format!("user not permitted to {verb} requests with signerName \"{signer}\"")))
+}
+
+/// Returns true if the user may perform `verb` on a signer. The permission can be for the signer's name or for its whole
+/// domain (`example.com/*`).
+pub fn is_allowed_for_signer(
+    user: &UserInfo,
+    verb: &str,
+    signer: &str,
+    is_allowed: impl Fn(&Attributes) -> bool,
+) -> bool {
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
-    let allowed = [Some(signer.to_owned()), domain].into_iter().flatten().any(|name| {
-        (ctx.is_allowed)(&Attributes {
-            user: req.user.clone().into(),
+    [Some(signer.to_owned()), domain].into_iter().flatten().any(|name| {
+        is_allowed(&Attributes {
+            user: user.clone().into(),
             verb: verb.into(),
             group: GROUP.into(),
             version: "*".into(),
@@ -45,9 +58,5 @@ pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, ctx: &Admissio
             name,
             ..Attributes::default()
         })
-    });
-    if allowed {
-        return Ok(());
-    }
-    Err(req.forbidden(&format!("user not permitted to {verb} requests with signerName \"{signer}\"")))
+    })
 }

@@ -2,7 +2,7 @@
 
 mod always_pull_images;
 mod certificate_approval;
-mod certificate_signing;
+pub(crate) mod certificate_signing;
 mod certificate_subject;
 mod claim_resize;
 mod default_classes;
@@ -25,6 +25,7 @@ mod runtime_class;
 pub(crate) mod service_account;
 mod storage_in_use;
 mod topology_labels;
+mod trust_bundle_attest;
 
 use crate::chain::ChainOptions;
 use crate::plugin::Plugin;
@@ -55,6 +56,7 @@ pub(crate) static ALL_PLUGINS: &[PluginEntry] = &[
     (|_| Arc::new(runtime_class::RuntimeClass), ON_BY_DEFAULT),
     (|_| Arc::new(certificate_approval::CertificateApproval), ON_BY_DEFAULT),
     (|_| Arc::new(certificate_signing::CertificateSigning), ON_BY_DEFAULT),
+    (|_| Arc::new(trust_bundle_attest::ClusterTrustBundleAttest), ON_BY_DEFAULT),
     (|_| Arc::new(certificate_subject::CertificateSubjectRestriction), ON_BY_DEFAULT),
     (|_| Arc::new(default_classes::DefaultIngressClass), ON_BY_DEFAULT),
     (|_| Arc::new(external_ips::DenyServiceExternalIPs), ON_BY_DEFAULT),

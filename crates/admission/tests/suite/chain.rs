@@ -26,6 +26,7 @@ fn plugins_run_in_kubernetes_order() {
         "RuntimeClass",
         "CertificateApproval",
         "CertificateSigning",
+        "ClusterTrustBundleAttest",
         "CertificateSubjectRestriction",
         "DefaultIngressClass",
         "DenyServiceExternalIPs",

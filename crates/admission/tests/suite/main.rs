@@ -1,5 +1,6 @@
 //! Tests for admission control.
 
+mod certificates;
 mod chain;
 mod classes;
 mod devices;

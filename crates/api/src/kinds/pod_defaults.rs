@@ -38,8 +38,8 @@ pub(crate) fn set_pod_spec_defaults(spec: &mut Value) {
     }
 }
 
-/// Drops the fields that belong to features that Kubernetes v1.36 disables by default: group scheduling, stop signals,
-/// and projected trust bundles and pod certificates.
+/// Drops the fields that belong to features that Kubernetes v1.36 disables by default: group scheduling and stop
+/// signals.
 fn drop_disabled_fields(spec: &mut Value) {
     remove(spec, "schedulingGroup");
     for list in CONTAINER_LISTS {
@@ -50,12 +50,6 @@ fn drop_disabled_fields(spec: &mut Value) {
             }
         });
     }
-    for_each(spec, "volumes", |volume| {
-        for_each(volume, "projected.sources", |source| {
-            remove(source, "clusterTrustBundle");
-            remove(source, "podCertificate");
-        });
-    });
 }
 
 /// Sets the defaults that apply to pods but not to pod templates.
@@ -358,14 +352,11 @@ mod tests {
             "containers": [{"name": "a", "lifecycle": {"stopSignal": "SIGUSR1"}},
                 {"name": "b", "lifecycle": {"stopSignal": "SIGUSR1", "preStop": {"sleep": {"seconds": 1}}}},
                 {"name": "c", "lifecycle": {}}],
-            "volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"path": "a"}},
-                {"podCertificate": {"keyType": "ED25519"}}, {"configMap": {"name": "m"}}]}}],
         });
         drop_disabled_fields(&mut spec);
         let expected = json!({
             "containers": [{"name": "a"}, {"name": "b", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}},
                 {"name": "c", "lifecycle": {}}],
-            "volumes": [{"name": "v", "projected": {"sources": [{}, {}, {"configMap": {"name": "m"}}]}}],
         });
         assert_eq!(spec, expected);
     }

@@ -1,6 +1,7 @@
 //! Validation rules that several kinds share, and `Field`, the cursor that the rules use to walk an object.
 
 mod addresses;
+pub(crate) mod certificates;
 mod conditions;
 mod container;
 mod data;

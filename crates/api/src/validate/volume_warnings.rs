@@ -1,5 +1,6 @@
 //! Warnings for volumes whose files overwrite each other, and for empty sources in projected volumes.
 
+use super::certificates::CERTIFICATE_PATHS;
 use crate::tree;
 use kybern_json::Value;
 
@@ -59,6 +60,18 @@ fn projected_paths(source: &Value) -> Vec<VolumePath<'_>> {
         if let Some(settings) = source.get(key) {
             return file_paths(tree::list(settings, "items"), (source_type, tree::text(settings, "name")));
         }
+    }
+    if let Some(bundle) = source.get("clusterTrustBundle") {
+        let name = bundle.get("name").or(bundle.get("signerName")).and_then(Value::as_str).unwrap_or_default();
+        return file_paths(std::slice::from_ref(bundle), ("ClusterTrustBundle", name));
+    }
+    if let Some(certificate) = source.get("podCertificate") {
+        let types = ["PodCertificate credential bundle", "PodCertificate key", "PodCertificate chain"];
+        let files = CERTIFICATE_PATHS.into_iter().zip(types).map(|(key, source_type)| VolumePath {
+            path: tree::text(certificate, key).trim_end_matches('/'),
+            source: (source_type, ""),
+        });
+        return files.filter(|file| !file.path.is_empty()).collect();
     }
     let Some(token) = source.get("serviceAccountToken") else { return Vec::new() };
     file_paths(std::slice::from_ref(token), ("ServiceAccountToken", ""))

@@ -1,5 +1,6 @@
 //! Validation of a pod's volumes.
 
+use super::certificates::{CERTIFICATE_PATHS, validate_pod_certificate_projection, validate_trust_bundle_projection};
 use super::downward_api::{FILE_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::field::Field;
 use super::quantities::quantity;
@@ -199,6 +200,19 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
             // Kubernetes reports the token's `path` directly under the projected volume source.
             let reported_path = source.field("path");
             validate_token_projection(&token, &reported_path.with_value(token.field("path").value), out);
+        }
+        let (bundle, certificate) = (projection.field("clusterTrustBundle"), projection.field("podCertificate"));
+        if bundle.is_present() {
+            source_count += 1;
+            validate_trust_bundle_projection(&bundle, out);
+        }
+        if certificate.is_present() {
+            source_count += 1;
+            validate_pod_certificate_projection(&certificate, out);
+        }
+        for path in std::iter::once(bundle.field("path")).chain(CERTIFICATE_PATHS.map(|key| certificate.field(key))) {
+            validate_local_path(&path, out);
+            add_path(path.text(), path.text(), out);
         }
         if source_count > 1 {
             projection.forbidden("may not specify more than 1 volume type per source", out);

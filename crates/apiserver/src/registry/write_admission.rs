@@ -77,7 +77,7 @@ impl ObjectWriter<'_> {
         let mut causes = Vec::new();
         let warnings = kybern_api::validate::object(&context, obj, old, &mut causes);
         if causes.is_empty() {
-            certificate_requests::validate(def, obj, old, &mut causes);
+            certificate_requests::validate(&context, obj, old, &mut causes);
         }
         if !causes.is_empty() {
             return Err(Status::invalid(&def.group, &def.kind, metadata::text(obj, "name"), causes));

@@ -219,6 +219,7 @@ impl ObjectWriter<'_> {
         self.validate(&obj, Some(&old.tree))?;
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;
+        self.check_signer_access(&obj, &old.tree).await?;
         self.check_claim_status_access(&obj, &old.tree).await?;
         self.run_validating_admission(Operation::Update, &obj, Some(&old.tree)).await?;
         let tracks_generation = self.subresource != "status" && def.strategy.tracks_generation(def);

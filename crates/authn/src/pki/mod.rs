@@ -10,10 +10,13 @@ mod files;
 mod front_proxy;
 mod keys;
 mod kubeconfig;
+mod pod_certificate;
+mod pod_key;
 mod request;
 mod rotation;
 mod san;
 pub mod signer;
+mod trust_bundle;
 mod usage;
 mod well_formed;
 
@@ -24,10 +27,13 @@ pub use files::{PRIVATE_FILE_MODE, read_private, write_private};
 pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use keys::ClusterKeys;
 pub use kubeconfig::Kubeconfig;
+pub use pod_certificate::{validate_issued_status, validate_stub_request};
+pub use pod_key::PodKey;
 pub use request::CertificateRequest;
 pub(crate) use request::attribute_values;
 pub use rotation::{Rotation, RotationPhase};
 pub use san::San;
+pub use trust_bundle::{certificate_blocks, validate_trust_bundle};
 pub use usage::Usages;
 pub use well_formed::{check_certificates_pem, check_request_pem};
 

@@ -1,6 +1,7 @@
 //! Decides which objects are migrated to another cluster. Objects that belong to the nodes or the control plane of the
 //! old cluster are skipped, and so is everything that the new cluster creates itself.
 
+use kybern_api::certificates::SERVING_BUNDLE_PREFIX;
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, MANAGED_BY_LABEL};
 use kybern_api::tree::{list, text};
@@ -24,6 +25,7 @@ const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
     ("", "nodes", "nodes register themselves when they join the new cluster"),
     ("", "events", "they expire within an hour"),
     ("certificates.k8s.io", "certificatesigningrequests", "they are for the CA of the old cluster"),
+    ("certificates.k8s.io", "podcertificaterequests", "nodes request the certificates of their pods again"),
     ("coordination.k8s.io", "leases", "their holders create them again"),
     ("resource.k8s.io", "resourceslices", "the device drivers publish them again"),
     ("storage.k8s.io", "csinodes", "nodes register themselves when they join the new cluster"),
@@ -124,6 +126,9 @@ impl ObjectFilter {
         }
         let label = |name: &str| object["metadata"]["labels"][name].as_str();
         if label("kube-aggregator.kubernetes.io/automanaged").is_some() {
+            return Err(RECREATED_REASON);
+        }
+        if plural == "clustertrustbundles" && key.trim_start_matches('/').starts_with(SERVING_BUNDLE_PREFIX) {
             return Err(RECREATED_REASON);
         }
         if (group, plural) == (GROUP, IP_ADDRESSES) && label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR) {

@@ -29,6 +29,11 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
         &[Group("system:authenticated"), Group("system:unauthenticated")],
     ),
     (
+        "system:cluster-trust-bundle-discovery",
+        "system:cluster-trust-bundle-discovery",
+        &[Group("system:serviceaccounts")],
+    ),
+    (
         "system:service-account-issuer-discovery",
         "system:service-account-issuer-discovery",
         &[Group("system:serviceaccounts")],

@@ -27,6 +27,8 @@ pub(super) const NODE: &[CompactRule] = &[
     ("core", "persistentvolumeclaims/status", "get update patch"),
     ("core", "endpoints", "get"),
     ("certificates.k8s.io", "certificatesigningrequests", "create get list watch"),
+    ("certificates.k8s.io", "clustertrustbundles", READ),
+    ("certificates.k8s.io", "podcertificaterequests", "create get list watch"),
     ("coordination.k8s.io", "leases", "create get update patch delete"),
     ("storage.k8s.io", "volumeattachments", "get"),
     ("storage.k8s.io", "csidrivers", READ),
@@ -146,6 +148,7 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
             EVENTS,
         ],
     ),
+    ("system:cluster-trust-bundle-discovery", &[("certificates.k8s.io", "clustertrustbundles", READ)]),
     (
         "system:service-account-issuer-discovery",
         &[(

@@ -80,6 +80,8 @@ enum Scope {
     Token,
     /// A VolumeAttachment for the node.
     Attachment,
+    /// The PodCertificateRequests for the node's pods.
+    PodCertificateRequests,
     /// The node's ResourceSlices, which it deletes when their driver is gone.
     ResourceSlices,
 }
@@ -101,6 +103,7 @@ static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
     ("", "nodes", "status", Scope::OwnObject),
     ("storage.k8s.io", "csinodes", "", Scope::OwnObject),
     ("storage.k8s.io", "volumeattachments", "", Scope::Attachment),
+    ("certificates.k8s.io", "podcertificaterequests", "", Scope::PodCertificateRequests),
     ("coordination.k8s.io", "leases", "", Scope::Lease),
     ("resource.k8s.io", "resourceclaims", "", Scope::Referenced(ReferencedKind::ResourceClaim)),
     ("resource.k8s.io", "resourceslices", "", Scope::ResourceSlices),
@@ -159,10 +162,16 @@ impl NodeAuthorizer {
             Scope::Pods => return check_pods(node, request, objects),
             Scope::OwnObject => return check_own_object(node, request),
             Scope::Lease => return check_lease(node, request),
-            Scope::Attachment => attachment_node_name(objects, &request.name).is_some_and(|target| target == node),
+            Scope::Attachment => is_for_node(node, request, objects),
+            Scope::PodCertificateRequests => match request.verb.as_str() {
+                // The NodeRestriction admission plugin checks the object.
+                "create" => true,
+                "get" => is_for_node(node, request, objects),
+                _ if selects_node(node, request) => true,
+                _ => return Err("can only list/watch podcertificaterequests with nodeName field selector".to_owned()),
+            },
             Scope::ResourceSlices => {
-                let selected_node = FieldSelector::required_value(&request.field_selector, "spec.nodeName");
-                if selected_node.is_none_or(|value| value != node) {
+                if !selects_node(node, request) {
                     return Err("can only deletecollection resourceslices with nodeName field selector".to_owned());
                 }
                 true
@@ -303,7 +312,14 @@ fn claim_bound_to(objects: &dyn Lister, volume: &str) -> Option<(String, String)
     Some((text("/spec/claimRef/namespace")?, text("/spec/claimRef/name")?))
 }
 
-fn attachment_node_name(objects: &dyn Lister, attachment: &str) -> Option<String> {
-    let tree = objects.get("storage.k8s.io", "volumeattachments", "", attachment)?.tree().ok()?;
-    tree.pointer("/spec/nodeName").and_then(|v| v.as_str()).map(str::to_owned)
+/// Returns true if the requested object names the node in `spec.nodeName`.
+fn is_for_node(node: &str, request: &Attributes, objects: &dyn Lister) -> bool {
+    let object = objects.get(&request.group, &request.resource, &request.namespace, &request.name);
+    let tree = object.and_then(|object| object.tree().ok());
+    tree.is_some_and(|tree| kybern_api::tree::text(&tree, "spec.nodeName") == node)
+}
+
+/// Returns true if the request's field selector limits it to the node's objects.
+fn selects_node(node: &str, request: &Attributes) -> bool {
+    FieldSelector::required_value(&request.field_selector, "spec.nodeName").is_some_and(|value| value == node)
 }

@@ -85,6 +85,14 @@ fn lister() -> FakeLister {
     }
     lister.put("storage.k8s.io", "volumeattachments", "", "att", json!({ "spec": { "nodeName": "n1" } }));
     lister.put("storage.k8s.io", "volumeattachments", "", "att-two", json!({ "spec": { "nodeName": "n2" } }));
+    lister.put("certificates.k8s.io", "podcertificaterequests", "ns", "req", json!({ "spec": { "nodeName": "n1" } }));
+    lister.put(
+        "certificates.k8s.io",
+        "podcertificaterequests",
+        "ns",
+        "req-two",
+        json!({ "spec": { "nodeName": "n2" } }),
+    );
     lister
 }
 
@@ -141,6 +149,8 @@ const MATRIX: &[(&str, bool)] = &[
     ("get - - persistentvolumes pv-two", false),
     ("get - storage.k8s.io volumeattachments att", true),
     ("get - storage.k8s.io volumeattachments att-two", false),
+    ("watch - certificates.k8s.io podcertificaterequests ?spec.nodeName=n1", true),
+    ("watch - certificates.k8s.io podcertificaterequests ?spec.nodeName=n2", false),
     ("create ns - serviceaccounts/token web", true),
     ("create ns - serviceaccounts/token other", false),
     ("create ns - serviceaccounts/token default", false),

@@ -10,6 +10,7 @@ use kybern_json::Value;
 mod claim;
 pub(crate) mod node;
 mod pod;
+mod pod_certificate;
 mod token;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -53,6 +54,8 @@ impl Plugin for NodeRestriction {
             node_request.require_own_name(obj, "CSINode")
         } else if req.is_for("certificates.k8s.io", "certificatesigningrequests") {
             node_request.check_certificate_request(obj)
+        } else if req.is_for("certificates.k8s.io", "podcertificaterequests") {
+            node_request.check_pod_certificate_request(obj)
         } else if req.is_for("", "persistentvolumeclaims") {
             node_request.check_claim(obj)
         } else {

@@ -4,10 +4,10 @@ use crate::attributes::UserInfo;
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text, text_or};
 use crate::kinds::cells;
-use crate::meta::names;
 use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
+use crate::validate::certificates::validate_signer_name;
 use crate::validate::field::DuplicateChecker;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -147,9 +147,6 @@ const KEY_USAGES: [&str; 23] = [
 /// Minimum value of `expirationSeconds`.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 
-/// Maximum length of a signer name: a domain and a slash, a namespace and a dot, and an object's name.
-const SIGNER_NAME_MAX: usize = names::SUBDOMAIN_MAX + 1 + names::LABEL_MAX + 1 + names::SUBDOMAIN_MAX;
-
 /// Returns true if a base64-encoded field has the start of a PEM block. The API server checks the block's content.
 fn has_pem_block(field: &Field<'_, '_>, label: &str) -> bool {
     let pem = BASE64.decode(field.text()).unwrap_or_default();
@@ -173,32 +170,6 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     let expiration = spec.field("expirationSeconds");
     if expiration.int().is_some_and(|s| s < EXPIRATION_SECONDS_MIN) {
         expiration.invalid("may not specify a duration less than 600 seconds", out);
-    }
-}
-
-fn validate_signer_name(signer: &Field<'_, '_>, out: &mut Causes) {
-    if !signer.require(out) {
-        return;
-    }
-    if signer.text().len() > SIGNER_NAME_MAX {
-        return signer.too_long(SIGNER_NAME_MAX, out);
-    }
-    let Some((domain, path)) = signer.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
-        return signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", out);
-    };
-    if domain.len() > names::SUBDOMAIN_MAX {
-        signer.too_long(names::SUBDOMAIN_MAX, out);
-    }
-    let mut validate_labels = |part: &str, check: fn(&str) -> names::Problems| {
-        let mut problems = part.split('.').filter_map(|label| Some((label, check(label).into_iter().next()?)));
-        if let Some((label, problem)) = problems.next() {
-            signer.invalid_value(&part.into(), &format!("validating label {label:?}: {problem}"), out);
-        }
-    };
-    validate_labels(domain, names::label);
-    validate_labels(path, names::subdomain);
-    if !domain.contains('.') {
-        signer.invalid_value(&domain.into(), "should be a domain with at least two segments separated by dots", out);
     }
 }
 

@@ -8,7 +8,7 @@ use kybern_json::{Value, json};
 const API_PATH: &str = "/apis/resource.k8s.io/v1";
 
 /// Creates, lists, watches, changes and deletes objects in a collection.
-async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
+pub(super) async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     let (first_path, selector_path) =
         (format!("{collection}/first"), format!("{collection}?labelSelector=test%3Dverbs"));
     let mut events = cluster.watch(&format!("{selector_path}&watch=true")).await;

@@ -6,6 +6,7 @@
 
 mod admission_policies;
 mod aggregation;
+mod certificates;
 mod custom_resources;
 mod devices;
 mod discovery;
