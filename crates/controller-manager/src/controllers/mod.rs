@@ -22,6 +22,7 @@ mod namespace_defaults;
 mod namespace_lifecycle;
 mod node_ipam;
 mod node_lifecycle;
+mod pod_certificate_cleaner;
 mod pod_gc;
 mod replicaset;
 mod resource_claim;
@@ -31,6 +32,7 @@ mod service_account_tokens;
 mod service_cidr;
 mod statefulset;
 pub(crate) mod storage;
+mod trust_bundle_publisher;
 mod ttl;
 mod validating_policy_status;
 
@@ -118,6 +120,8 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         service_account_tokens::def(settings.signer.clone()),
         cluster_info::def(settings.signer),
         csr::cleaner(),
+        pod_certificate_cleaner::def(),
+        trust_bundle_publisher::def(),
         bootstrap_tokens::def(),
         role_aggregation::def(),
         validating_policy_status::def(),

@@ -135,7 +135,7 @@ fn with_description(mut metadata: ObjectMeta) -> ObjectMeta {
 }
 
 /// Returns the PEM-encoded CAs from a ConfigMap in the system namespace.
-fn published_ca(view: &View, config_map_name: &str, key: &str) -> Result<Option<String>, Error> {
+pub(super) fn published_ca(view: &View, config_map_name: &str, key: &str) -> Result<Option<String>, Error> {
     let config_map = view.find::<ConfigMap>(certificates::NAMESPACE, config_map_name)?;
     Ok(config_map.and_then(|map| map.data).and_then(|mut data| data.remove(key)))
 }
