@@ -100,6 +100,10 @@ impl State {
     }
 
     fn create(&mut self, target: &Target, mut tree: Value) -> Result<Value, Status> {
+        if let (None, Some(prefix)) = (tree["metadata"]["name"].as_str(), tree["metadata"]["generateName"].as_str()) {
+            let generated_name = format!("{prefix}{}", self.revision + 1);
+            tree["metadata"]["name"] = generated_name.into();
+        }
         let name = tree["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let key = key(&target.resource, &target.namespace, &name);
         if self.objects.contains_key(&key) {

@@ -1,5 +1,5 @@
-//! The ConfigMaps, Secrets and PersistentVolumeClaims that this node's pods refer to. Each watched object has one watch
-//! for as long as any pod uses it.
+//! The ConfigMaps, Secrets, PersistentVolumeClaims and ClusterTrustBundles that this node's pods refer to. Each watched
+//! object has one watch for as long as any pod uses it. The bundles share one watch, because pods select them by label.
 
 use crate::checkpoint::{CheckpointStore, ReferencedObject};
 use crate::error::{Error, Result};
@@ -7,7 +7,7 @@ use crate::pods::spec;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Volume};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::NamespacedName;
+use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -35,6 +35,10 @@ pub trait ObjectLookup: Send + Sync {
     fn config_map(&self, namespace: &str, name: &str) -> Option<ConfigMap>;
     /// Returns a Secret.
     fn secret(&self, namespace: &str, name: &str) -> Option<Secret>;
+    /// Returns all ClusterTrustBundles, or `None` until they have been listed.
+    fn trust_bundles(&self) -> Option<Store> {
+        None
+    }
     /// Returns true if the pod was restored from its checkpoint on disk because no API server can be reached.
     fn is_restored(&self, _pod: &Pod) -> bool {
         false
@@ -55,6 +59,9 @@ pub trait ObjectLookup: Send + Sync {
 
 /// The resource, namespace and name of an object.
 type ObjectKey = (&'static str, String, String);
+
+/// The key of the watch on all ClusterTrustBundles.
+const TRUST_BUNDLES: ObjectKey = ("clustertrustbundles", String::new(), String::new());
 
 struct WatchedObject {
     informer: Arc<Informer>,
@@ -85,14 +92,15 @@ impl ReferenceManager {
         Self { transport, entries: Arc::default(), volumes: Arc::default(), checkpoints, cancel }
     }
 
-    /// Watches the ConfigMaps and Secrets that a pod refers to, and notifies the pod's worker of each change. Await the
-    /// returned informers with [`wait_for_sync`] before looking anything up.
+    /// Watches the objects that a pod refers to, and notifies the pod's worker of each change. Await the returned
+    /// informers with [`wait_for_sync`] before looking anything up.
     #[must_use]
     pub fn register_pod(&self, pod: &Pod, notify: &Arc<Notify>) -> Vec<Arc<Informer>> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let watch_object = |(resource, name)| self.watch((resource, namespace.clone(), name), &uid, notify);
-        let informers: Vec<Arc<Informer>> = referenced_names(pod).into_iter().map(watch_object).collect();
+        let mut informers: Vec<Arc<Informer>> = referenced_names(pod).into_iter().map(watch_object).collect();
+        informers.extend(uses_trust_bundles(pod).then(|| self.watch(TRUST_BUNDLES, &uid, notify)));
         if self.is_restored(pod) { Vec::new() } else { informers }
     }
 
@@ -121,8 +129,13 @@ impl ReferenceManager {
     fn start_watch(&self, key: ObjectKey) -> WatchedObject {
         let cancel = self.cancel.child_token();
         let (plural, namespace, name) = key.clone();
-        let selection = Selection { namespace, fields: format!("metadata.name={name}"), ..Selection::default() };
-        let resource = Resource::new("", "v1", plural);
+        let (group, fields) = if key == TRUST_BUNDLES {
+            ("certificates.k8s.io", String::new())
+        } else {
+            ("", format!("metadata.name={name}"))
+        };
+        let selection = Selection { namespace, fields, ..Selection::default() };
+        let resource = Resource::new(group, "v1", plural);
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
         let entries = Arc::downgrade(&self.entries);
         informer.add_handler(Box::new(move |_| {
@@ -230,6 +243,10 @@ impl ObjectLookup for ReferenceManager {
     fn secret(&self, namespace: &str, name: &str) -> Option<Secret> {
         self.get("secrets", namespace, name)
     }
+    fn trust_bundles(&self) -> Option<Store> {
+        let informer = self.entries.lock().get(&TRUST_BUNDLES)?.informer.clone();
+        informer.is_synced().then(|| informer.store())
+    }
 }
 
 /// Waits for the informers' initial lists. If a list takes longer than `SYNC_TIMEOUT`, its object counts as missing for
@@ -238,6 +255,12 @@ pub async fn wait_for_sync(informers: Vec<Arc<Informer>>) {
     for informer in informers {
         let _ = tokio::time::timeout(SYNC_TIMEOUT, informer.wait_for_sync()).await;
     }
+}
+
+fn uses_trust_bundles(pod: &Pod) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut sources = volumes.filter_map(|volume| volume.projected.as_ref()?.sources.as_ref()).flatten();
+    sources.any(|source| source.cluster_trust_bundle.is_some())
 }
 
 /// Returns the resource and name of each ConfigMap and Secret that a pod refers to.

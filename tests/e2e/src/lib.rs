@@ -14,6 +14,7 @@ mod local_server;
 mod manifests;
 mod namespace;
 mod process;
+mod signer;
 mod wait;
 
 pub use client_ip::{
@@ -29,6 +30,7 @@ pub use local_server::LocalServer;
 pub use manifests::{shell_pod, web_deployment};
 pub use namespace::Namespace;
 pub use process::Process;
+pub use signer::Signer;
 pub use wait::{DEFAULT_TIMEOUT, ensure, eventually, eventually_within};
 
 /// Splits a row of a kubectl table into cells. Columns are at least two spaces apart.

@@ -127,6 +127,18 @@ impl Namespace {
         });
     }
 
+    /// Waits for an event with this reason whose message contains `text`.
+    ///
+    /// # Panics
+    /// If there is none within a minute.
+    pub fn wait_for_event(&self, reason: &str, text: &str) {
+        let selector = format!("--field-selector=reason={reason}");
+        eventually(&format!("a {reason} event says {text:?}"), || {
+            let messages = self.jsonpath(&["events", &selector], "{.items[*].message}")?;
+            ensure(messages.contains(text), || messages.clone())
+        });
+    }
+
     /// Starts kubectl in the background, for example for a watch or a port-forward. It is killed when the
     /// returned value is dropped.
     ///

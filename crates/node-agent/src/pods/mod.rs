@@ -11,6 +11,7 @@ mod command;
 mod conditions;
 pub mod config;
 mod context;
+mod credentials;
 pub mod dns;
 pub mod env;
 mod env_file;

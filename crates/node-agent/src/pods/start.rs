@@ -62,8 +62,9 @@ pub(super) async fn set_up_volumes(
     wait_for_sync(std::mem::take(&mut worker.references.unsynced_informers)).await;
     let downward_api_context = downward_api_context(&context, pod, observed);
     let (csi, now) = (worker.csi(), context.clock.now());
+    let credentials = worker.credentials();
     let mounted_volumes =
-        volumes::set_up(&context.paths, pod, &downward_api_context, &context.references, &context.tokens, &csi, now)
+        volumes::set_up(&context.paths, pod, &downward_api_context, &context.references, credentials, &csi, now)
             .await?;
     let dir = context.paths.pod(&worker.involved_object.uid);
     std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;

@@ -219,6 +219,7 @@ impl PodWorker {
         context.release_pod(&uid);
         context.references.unregister_pod(&uid);
         context.tokens.remove_pod(&uid);
+        self.certificates = Default::default();
         context.puller.remove_pod(&uid);
         if let Err(e) = context.csi.unmount_pod(&uid).await {
             // The pod remains until its driver has unmounted the volume.

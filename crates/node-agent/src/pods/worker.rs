@@ -12,6 +12,7 @@ use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
 use crate::node::termination_metrics::TerminationCounter;
 use crate::volumes::csi::{PodCsi, VolumeUser};
+use crate::volumes::pod_certificate::PodCertificates;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::error::Reason;
@@ -90,6 +91,7 @@ pub(super) struct PodWorker {
     /// Held while the pod is starting. The permits limit how many pods start at once.
     start_permit: Option<OwnedSemaphorePermit>,
     pub(super) references: ReferenceWatches,
+    pub(super) certificates: PodCertificates,
     /// The grace period in seconds with which each container is being stopped, by container ID.
     pub(super) stop_grace_periods: HashMap<String, i64>,
     /// The number of consecutive failed syncs.
@@ -160,6 +162,7 @@ impl PodWorker {
             last_observed: ObservedPod::default(),
             start_permit: None,
             references: ReferenceWatches::default(),
+            certificates: PodCertificates::default(),
             context,
             involved_object,
             state: WorkerState::default(),
@@ -371,6 +374,7 @@ impl PodWorker {
         self.register_references(pod);
         if self.state == WorkerState::Admitting {
             self.admit(pod).await?;
+            self.request_certificates(pod);
         }
         self.check_termination(pod, vanished);
         let allocated_pod = self.allocate_resources(pod);
@@ -569,6 +573,7 @@ impl PodWorker {
             && !e.is_volume_pending()
         {
             tracing::warn!(pod = self.involved_object.name, error = %e, "cannot update the pod's volumes");
+            self.report_volume_failure("FailedMount", &e.to_string());
             self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 10);
         }
     }

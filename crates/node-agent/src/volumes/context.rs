@@ -1,8 +1,8 @@
 //! The context for setting up a volume: its pod, and access to API objects, tokens and CSI drivers.
 
+use super::Credentials;
 use super::csi::PodCsi;
 use super::ownership::FsGroup;
-use super::token::TokenManager;
 use crate::pods::fields::DownwardApiContext;
 use crate::pods::spec;
 use crate::references::ObjectLookup;
@@ -14,7 +14,7 @@ pub(crate) struct VolumeContext<'a> {
     pub(crate) pod: &'a Pod,
     pub(crate) downward_api_context: &'a DownwardApiContext,
     pub(crate) lookup: &'a dyn ObjectLookup,
-    pub(crate) tokens: &'a TokenManager,
+    pub(crate) credentials: Credentials<'a>,
     pub(crate) csi: &'a PodCsi,
     pub(crate) now: Timestamp,
     /// The earliest time at which a volume must be refreshed, for example because a token expires.

@@ -18,10 +18,12 @@ mod nfs;
 mod ownership;
 pub mod payload;
 mod persistent_volume_claim;
+pub mod pod_certificate;
 mod projected;
 mod secret;
 pub mod sub_path;
 pub mod token;
+mod trust_bundle;
 mod types;
 mod volume_type;
 
@@ -37,6 +39,7 @@ use files::{entries, remove, remove_file_or_empty_dir, run_blocking};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kubelet_dir::KubeletMountPoint;
+use pod_certificate::PodCertificates;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use token::TokenManager;
@@ -56,6 +59,15 @@ pub struct MountedVolumes {
     pub refresh_at: Option<Timestamp>,
 }
 
+/// The sources of the credentials in a pod's projected volumes.
+#[derive(Clone, Copy)]
+pub struct Credentials<'a> {
+    /// The node's service account tokens.
+    pub tokens: &'a TokenManager,
+    /// The pod's certificates.
+    pub certificates: &'a PodCertificates,
+}
+
 /// Sets up the volumes that a pod's containers use, or updates their content. A failing volume does not prevent the
 /// others from being updated, which matters most for the pod's service account token.
 ///
@@ -67,11 +79,11 @@ pub async fn set_up(
     pod: &Pod,
     downward_api_context: &DownwardApiContext,
     lookup: &dyn ObjectLookup,
-    tokens: &TokenManager,
+    credentials: Credentials<'_>,
     csi: &PodCsi,
     now: Timestamp,
 ) -> Result<MountedVolumes> {
-    let mut context = VolumeContext { pod, downward_api_context, lookup, tokens, csi, now, refresh_at: None };
+    let mut context = VolumeContext { pod, downward_api_context, lookup, credentials, csi, now, refresh_at: None };
     let mut mounted_volumes = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {

@@ -5,6 +5,7 @@ mod downward_api;
 mod empty_dir;
 mod keys;
 mod sub_path_expressions;
+mod trust_bundles;
 
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};

@@ -188,6 +188,7 @@ impl StatsProvider {
         let mut out = kubelet_metrics::metrics(&self.node, &*self.runtime).await;
         add_operation_metrics(&mut out, self.clock.now());
         super::termination_metrics::add_termination_metrics(&mut out);
+        crate::volumes::pod_certificate::metrics::add_certificate_metrics(&mut out);
         out.into_text()
     }
 

@@ -183,7 +183,9 @@ impl TestNode {
         let involved_object = InvolvedObject { namespace: "ns".into(), uid, ..InvolvedObject::default() };
         let user = VolumeUser { notify: self.notify.clone(), events: EventRecorder::disabled(), involved_object };
         let csi = PodCsi { volumes: self.csi.clone(), user };
-        let volumes = crate::volumes::set_up(&self.paths, pod, &fields, &self.references, &tokens, &csi, now).await?;
+        let credentials = crate::volumes::Credentials { tokens: &tokens, certificates: &Default::default() };
+        let volumes =
+            crate::volumes::set_up(&self.paths, pod, &fields, &self.references, credentials, &csi, now).await?;
         Ok(volumes.paths["data"].clone())
     }
 
