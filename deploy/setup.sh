@@ -37,7 +37,7 @@ kubectl_version=$("$(kubectl_path)" version --client 2>/dev/null |
 if ! is_at_least "${kubectl_version:-0}" 1.33; then
   say "kubectl ${kubectl_version:-} is too old for some commands and for the end-to-end tests;" \
     "to install a newer one, run:"
-  echo "  curl -fLo /usr/local/bin/kubectl https://dl.k8s.io/release/v1.36.0/bin/linux/$(architecture)/kubectl" \
+  echo "  curl -fLo /usr/local/bin/kubectl https://dl.k8s.io/release/v1.37.0/bin/linux/$(architecture)/kubectl" \
     "&& chmod +x /usr/local/bin/kubectl"
 fi
 

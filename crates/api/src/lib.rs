@@ -37,6 +37,7 @@ pub mod object;
 pub mod placement;
 pub mod quota;
 pub mod quote;
+pub mod release;
 pub mod schema;
 pub mod signals;
 pub mod static_pods;

@@ -13,9 +13,9 @@ use kybern_api::error::{Reason, Status};
 use kybern_json::json;
 
 /// The version of Kubernetes that the API follows, as `/version` reports it.
-pub const KUBERNETES_VERSION: &str = "v1.36.0+kybern1";
+pub const KUBERNETES_VERSION: &str = kybern_api::release::SERVER_VERSION;
 /// The major version, the minor version and the full version string.
-const VERSION: (&str, &str, &str) = ("1", "36", KUBERNETES_VERSION);
+const VERSION: (&str, &str, &str) = ("1", kybern_api::release::MINOR, KUBERNETES_VERSION);
 
 /// Serves a non-resource request.
 pub(crate) async fn serve(

@@ -1,6 +1,6 @@
 //! The Common Expression Language as Kubernetes uses it: parser, type checker, cost estimator, evaluator and libraries.
 //!
-//! Error messages, types and costs match Kubernetes v1.36, so an expression that Kubernetes accepts is accepted here
+//! Error messages, types and costs match Kubernetes v1.37, so an expression that Kubernetes accepts is accepted here
 //! and has the same result. JSON documents, such as the object being validated, are read in place through
 //! [`kybern_api::json::Json`].
 //!

@@ -29,7 +29,7 @@ fn versions_health_and_cluster_info_are_reported() {
     for expected in ["v1", "apps/v1", "batch/v1", "rbac.authorization.k8s.io/v1", "coordination.k8s.io/v1"] {
         assert!(versions.lines().any(|v| v == expected), "{expected} in {versions}");
     }
-    assert!(run(&["version"], None).unwrap().contains("Server Version: v1.36"));
+    assert!(run(&["version"], None).unwrap().contains("Server Version: v1.37"));
     let info = run(&["cluster-info"], None).unwrap();
     assert!(info.contains("control plane") && info.contains("is running at"), "{info}");
     assert_eq!(run(&["get", "--raw", "/healthz"], None).unwrap(), "ok");

@@ -8,7 +8,7 @@ fn the_old_client_reads_and_writes() {
     let ns = Namespace::new("old");
     let client = ns.client().with_program(&program);
     let kubectl = |args: &[&str]| client.run(args, None).unwrap().trim_end().to_owned();
-    assert!(kubectl(&["version", "--short"]).contains("Server Version: v1.36"));
+    assert!(kubectl(&["version", "--short"]).contains("Server Version: v1.37"));
     assert!(kubectl(&["api-resources"]).contains("deployments"));
     assert!(kubectl(&["explain", "deployment.spec.replicas"]).contains("FIELD:    replicas <integer>"));
     assert_eq!(

@@ -45,7 +45,7 @@ pub(super) fn group_version_path(group: &str, version: &str) -> String {
 
 /// Returns the title and version of the API.
 pub(super) fn info() -> Value {
-    json!({"title": "Kubernetes", "version": "v1.36.0"})
+    json!({"title": "Kubernetes", "version": kybern_api::release::VERSION})
 }
 
 /// Returns the security scheme of the API.

@@ -151,7 +151,7 @@ async fn health_version_and_metrics_endpoints_are_served() {
     assert!(verbose.contains("[+]etcd ok") && verbose.ends_with("readyz check passed\n"), "{verbose}");
     assert_eq!(get_text("/readyz/unheard").await.0, 404);
     let (_, version) = get_text("/version").await;
-    assert!(version.contains("\"gitVersion\": \"v1.36."), "{version}");
+    assert!(version.contains("\"gitVersion\": \"v1.37."), "{version}");
     let (_, metrics) = get_text("/metrics").await;
     assert!(metrics.contains("apiserver_request_total{"), "{metrics}");
     let (_, checks) = get_text("/metrics/slis").await;

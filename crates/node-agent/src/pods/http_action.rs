@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 const MAX_REDIRECTS: usize = 10;
 /// The number of bytes of a response's body that a warning quotes.
 const MAX_QUOTED_BYTES: usize = 1024;
-const USER_AGENT: &str = "kube-probe/1.36";
+const USER_AGENT: &str = kybern_api::release::PROBE_USER_AGENT;
 const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
 /// The URL of a request.
@@ -248,7 +248,7 @@ mod tests {
         let requests = requests.await.unwrap();
         assert!(requests[0].starts_with("GET /p HTTP/1.1\r\n") && requests[1].starts_with("GET /next HTTP/1.1\r\n"));
         let first = requests[0].to_ascii_lowercase();
-        assert!(first.contains("x-a: b\r\n") && first.contains("user-agent: kube-probe/1.36\r\n"), "{first}");
+        assert!(first.contains("x-a: b\r\n") && first.contains("user-agent: kube-probe/1.37\r\n"), "{first}");
     }
 
     #[tokio::test]

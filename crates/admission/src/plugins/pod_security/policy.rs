@@ -11,7 +11,7 @@ const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 /// The modes: reject a pod, add an audit annotation, or warn the client.
 const MODES: [&str; 3] = ["enforce", "audit", "warn"];
 /// The minor version of Kubernetes that `latest` stands for.
-const LATEST_MINOR_VERSION: u32 = 36;
+const LATEST_MINOR_VERSION: u32 = kybern_api::release::MINOR_NUMBER;
 
 /// A level of the Pod Security Standards. Each level includes the restrictions of the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

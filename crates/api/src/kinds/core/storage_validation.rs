@@ -396,7 +396,7 @@ const DATA_SOURCE_KINDS: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
 /// Copies `dataSource` to the newer `dataSourceRef`, or vice versa. Drops `dataSource` if it refers to a kind that only
-/// `dataSourceRef` supports. Drops `dataSourceRef` if it specifies a namespace, because Kubernetes v1.36 disables
+/// `dataSourceRef` supports. Drops `dataSourceRef` if it specifies a namespace, because Kubernetes v1.37 disables
 /// cross-namespace data sources by default. Neither field is dropped if the stored object already has it.
 pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let is_stored = |path: &str| old.is_some_and(|old| tree::at(old, path).is_some());

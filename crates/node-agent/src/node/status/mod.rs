@@ -44,7 +44,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The file with an ID that the kernel chooses at each boot.
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 /// The Kubernetes version that the agent implements.
-const KUBELET_VERSION: &str = "v1.36.0";
+const KUBELET_VERSION: &str = kybern_api::release::VERSION;
 
 /// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
 const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
