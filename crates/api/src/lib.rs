@@ -25,6 +25,7 @@ pub mod environment;
 pub mod error;
 pub mod etcd_keys;
 pub mod external;
+pub mod feature_gates;
 pub mod ingress;
 pub mod json;
 pub mod kind;
