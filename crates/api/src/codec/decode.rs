@@ -5,7 +5,7 @@ use super::check::{SchemaSeed, decode_changed_fields};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
 use super::paths::PathSelection;
 use super::untyped;
-use super::{protobuf, shared_spec, zeros};
+use super::{protobuf, shared_spec, unsupported, zeros};
 use crate::custom::{self, CustomVersion};
 use crate::error::{Cause, Reason, Status};
 use crate::kind::{KindDef, ServedVersion};
@@ -56,10 +56,24 @@ pub struct DecodedBody {
     pub tree: Value,
     /// Messages for the Warning header.
     pub warnings: Vec<String>,
+    /// Warnings about fields of features that Kybern lacks. Unlike `warnings`, they never fail strict validation.
+    pub feature_warnings: Vec<String>,
     /// True if the body contains both its kind and its version.
     pub has_type_meta: bool,
     /// True for an apply configuration that sets a declared field or a map value to null.
     pub has_nulls: bool,
+}
+
+impl DecodedBody {
+    /// Runs `normalize` on the tree, and drops the fields of features that Kybern lacks. The warnings are collected
+    /// first, because a kind's defaults remove some of these fields too.
+    fn drop_unsupported_after(&mut self, node: &SchemaNode, normalize: impl FnOnce(&mut Value)) {
+        self.feature_warnings = unsupported::warnings(node, &self.tree);
+        normalize(&mut self.tree);
+        if !self.feature_warnings.is_empty() {
+            unsupported::drop_fields(node, &mut self.tree);
+        }
+    }
 }
 
 /// The expected type of a body.
@@ -121,7 +135,9 @@ pub fn decode_definition(
     expected: ExpectedType<'_>,
     validation: FieldValidation,
 ) -> Result<DecodedBody, Status> {
-    decode_with_schema(body_type, bytes, expected, None, validation)
+    let mut decoded = decode_with_schema(body_type, bytes, expected, None, validation)?;
+    decoded.drop_unsupported_after(&schema_node(expected.definition, None)?, |_| {});
+    Ok(decoded)
 }
 
 fn decode_with_schema(
@@ -243,7 +259,7 @@ pub fn decode_tree(
         Some(spec) => {
             // Without this null, `normalize` would build an empty spec that is replaced right away.
             decoded.tree["spec"] = Value::Null;
-            zeros::normalize(&node, &mut decoded.tree);
+            decoded.drop_unsupported_after(&node, |tree| zeros::normalize(&node, tree));
             decoded.tree["spec"] = spec;
             decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
         }
@@ -268,7 +284,7 @@ pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     // Checking the whole text for UTF-8 at once is cheaper than letting the parser check each string.
     let json = std::str::from_utf8(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
     let mut tree = kybern_json::from_str(json).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
-    normalize(def, &mut tree);
+    normalize(def, stored_node(def).as_ref(), &mut tree);
     Ok(tree)
 }
 
@@ -323,15 +339,16 @@ pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut Dec
         return Err(budget::exceeded_error());
     }
     served.convert_to_stored(&mut decoded.tree);
-    normalize(def, &mut decoded.tree);
+    let node = stored_node(def);
+    decoded.drop_unsupported_after(node.as_ref().unwrap_or(&schema::ANY), |tree| normalize(def, node.as_ref(), tree));
     decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
     Ok(())
 }
 
 /// Omits or adds zero values as Go would, then sets the defaults. `tree` must be in the stored version.
-fn normalize(def: &KindDef, tree: &mut Value) {
-    if let Some(node) = stored_node(def) {
-        zeros::normalize(&node, tree);
+fn normalize(def: &KindDef, node: Option<&SchemaNode>, tree: &mut Value) {
+    if let Some(node) = node {
+        zeros::normalize(node, tree);
     }
     def.strategy.set_defaults(tree);
 }
@@ -429,7 +446,7 @@ pub(super) fn finish_decoding(
         return Err(reject(format!("strict decoding error: {}", warnings.join(", "))));
     }
     let has_type_meta = !kind.is_empty() && !api_version.is_empty();
-    Ok(DecodedBody { tree, warnings, has_type_meta, has_nulls: false })
+    Ok(DecodedBody { tree, warnings, feature_warnings: Vec::new(), has_type_meta, has_nulls: false })
 }
 
 pub(super) fn decode_error(expected: ExpectedType<'_>, message: &str) -> Status {

@@ -32,6 +32,7 @@ mod shared_spec;
 mod tests;
 mod text_cache;
 mod typed;
+mod unsupported;
 mod untyped;
 mod zeros;
 

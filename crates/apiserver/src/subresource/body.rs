@@ -22,9 +22,10 @@ pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &Re
     let expected = ExpectedType { definition: &definition, api_version: Some(&api_version), kind: &subresource.kind };
     let options_kind = if auth.verb == Verb::Create { "CreateOptions" } else { "UpdateOptions" };
     let validation = WriteOptions::parse(&auth.query, &auth.user_agent, options_kind)?.field_validation;
-    let DecodedBody { mut tree, warnings, .. } =
+    let DecodedBody { mut tree, warnings, feature_warnings, .. } =
         codec::decode_definition(payload.body_type()?, &payload.bytes, expected, validation)?;
     auth.warn(warnings);
+    auth.warn(feature_warnings);
     auth.add_audit_object(&tree);
     metadata::check_and_set_namespace(&mut tree, auth.namespace())?;
     Ok(tree)

@@ -35,6 +35,7 @@ pub(crate) fn decode(
     let (def, body_type) = (resource.def(), payload.body_type()?);
     let decoded = codec::decode_body(body_type, &payload.bytes, def, resource.served(), options.field_validation)?;
     auth.warn(decoded.warnings);
+    auth.warn(decoded.feature_warnings);
     auth.add_audit_object(&decoded.tree);
     warn_if_stored_only(resource, auth);
     Ok(decoded.tree)

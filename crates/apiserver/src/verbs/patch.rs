@@ -94,6 +94,7 @@ fn patch_object(
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
     let decoded = codec::decode_tree(tree, stored_tree, def, served, options.field_validation.lenient())?;
     report_strict_errors(auth, options.field_validation, [strict_errors, decoded.warnings].concat())?;
+    auth.warn(decoded.feature_warnings);
     Ok(decoded.tree)
 }
 
@@ -172,6 +173,7 @@ fn apply(
     }
     metadata::fields_mut(&mut decoded.tree).extend(managed_fields);
     auth.warn(decoded.warnings);
+    auth.warn(decoded.feature_warnings);
     Ok(decoded.tree)
 }
 

@@ -117,6 +117,9 @@ fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) ->
     let body_type = if path.extension().is_some_and(|e| e == "json") { BodyType::Json } else { BodyType::Yaml };
     let decoded = codec::decode_body(body_type, text, pod_kind, served_version, FieldValidation::Strict)
         .map_err(|s| s.message)?;
+    if let Some(warning) = decoded.feature_warnings.first() {
+        tracing::warn!(file = %path.display(), %warning, "a static pod uses an unsupported field");
+    }
     let mut pod = decoded.tree;
     set_static_pod_fields(&mut pod, text, path, node, now)?;
     let ctx = Context { def: pod_kind, subresource: "", now, dual_stack: false };

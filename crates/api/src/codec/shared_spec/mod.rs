@@ -34,7 +34,7 @@ pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -
     let spec = BODY_SPECS.get_or_compute(&served.schema, spec_json.as_bytes(), || {
         let body = object_with_spec(spec_json);
         let decoded = decode::decode_whole_body(BodyType::Json, body.as_bytes(), def, served, FieldValidation::Strict);
-        take_spec(decoded.ok()?.tree)
+        take_spec(decoded.ok().filter(|decoded| decoded.feature_warnings.is_empty())?.tree)
     })?;
     normalize_and_add_spec(&mut decoded.tree, spec, served)?;
     decoded.warnings.extend(dedup_owner_references(&mut decoded.tree));
