@@ -48,8 +48,10 @@ cases:
 - name: negative partition
   set: [[/spec/updateStrategy, {rollingUpdate: {partition: -1}}]]
   expect: ["spec.updateStrategy.rollingUpdate.partition: Invalid value: -1: must be greater than or equal to 0"]
-- name: a field of a disabled feature is dropped and not checked
+- name: maxUnavailable is zero
+  since: "1.37"
   set: [[/spec/updateStrategy, {rollingUpdate: {maxUnavailable: 0%}}]]
+  expect: ['spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: "0%": cannot be 0']
 - name: restartPolicy other than Always
   set: [[/spec/template/spec/restartPolicy, Never], [/spec/template/spec/activeDeadlineSeconds, 5]]
   expect:

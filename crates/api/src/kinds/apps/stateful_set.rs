@@ -46,16 +46,6 @@ impl Strategy for StatefulSet {
             pod_defaults::set_template_defaults(template);
         }
     }
-    /// Drops `maxUnavailable` unless the stored object already has it. Kubernetes v1.36 does the same, because the
-    /// `MaxUnavailableStatefulSet` feature gate is disabled by default.
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
-        const FIELD: &str = "maxUnavailable";
-        const PARENT_PATH: &str = "spec.updateStrategy.rollingUpdate";
-        let was_set = old.and_then(|old| tree::at(old, PARENT_PATH)?.get(FIELD)).is_some();
-        if let Some(rolling_update) = tree::at_mut(obj, PARENT_PATH).filter(|_| !was_set) {
-            tree::remove(rolling_update, FIELD);
-        }
-    }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         if ctx.subresource == "status" {
@@ -180,6 +170,7 @@ fn set_update_strategy_defaults(strategy: &mut Value) {
         && let Some(rolling_update) = tree::object_or_insert(strategy, "rollingUpdate")
     {
         tree::set_if_absent(rolling_update, "partition", 0);
+        tree::set_if_absent(rolling_update, "maxUnavailable", 1);
     }
 }
 

@@ -24,7 +24,7 @@ impl StatefulSetSync<'_> {
             collision_count: Some(old_status.collision_count.unwrap_or(0)),
             conditions: old_status.conditions,
         };
-        if self.uses_rolling_update() && self.is_update_complete(&status) {
+        if self.is_update_complete(&status) {
             status.current_replicas = status.updated_replicas;
             status.current_revision.clone_from(&status.update_revision);
         }
