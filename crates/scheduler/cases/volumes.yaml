@@ -177,3 +177,25 @@
     - {metadata: {name: x, namespace: d}, spec: {nodeName: a, containers: [{}], volumes: [{name: v, iscsi: {iqn: i, targetPortal: t, lun: 0, readOnly: true}}]}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, iscsi: {iqn: i, targetPortal: t, lun: 0}}]}}
   chosen: [b]
+- name: a required driver is on no node
+  objects:
+    - {kind: CSIDriver, metadata: {name: csi}, spec: {preventPodSchedulingIfMissing: true}}
+    - {kind: PersistentVolumeClaim, metadata: {name: c1, namespace: d, uid: c1, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v1}}
+    - {kind: PersistentVolume, metadata: {name: v1}, spec: {csi: {driver: csi, volumeHandle: h1}}}
+  nodes:
+    - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
+    - {metadata: {name: b}, status: {allocatable: {pods: "10"}}}
+  pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c1}}]}}
+  refused: "0/2 nodes are available: 2 csi CSI driver is not installed on the node. preemption: 0/2 nodes are available: 2 No preemption victims found for incoming pod."
+- name: a required driver without a volume limit is on one node
+  objects:
+    - {kind: CSIDriver, metadata: {name: csi}, spec: {preventPodSchedulingIfMissing: true}}
+    - {kind: CSINode, metadata: {name: a}, spec: {drivers: [{name: other, nodeID: a}]}}
+    - {kind: CSINode, metadata: {name: b}, spec: {drivers: [{name: csi, nodeID: b}]}}
+    - {kind: PersistentVolumeClaim, metadata: {name: c1, namespace: d, uid: c1, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v1}}
+    - {kind: PersistentVolume, metadata: {name: v1}, spec: {csi: {driver: csi, volumeHandle: h1}}}
+  nodes:
+    - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
+    - {metadata: {name: b}, status: {allocatable: {pods: "10"}}}
+  pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c1}}]}}
+  chosen: [b]

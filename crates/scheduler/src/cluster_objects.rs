@@ -8,7 +8,7 @@ use crate::devices::claim::{DeviceClass, ResourceClaim};
 use crate::devices::slice::Slice;
 use crate::pod::PodInfo;
 use crate::pod::terms::LabelList;
-use crate::volume::{AttachLimits, Claim, StorageCapacity, StorageClassInfo, StorageObjects, Volume};
+use crate::volume::{AttachLimits, Claim, DriverInfo, StorageCapacity, StorageClassInfo, StorageObjects, Volume};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -261,8 +261,7 @@ impl ClusterObjects {
                 ClusterEvent::CsiNode
             }
             StorageKind::CsiDriver => {
-                let tracks_capacity = new.map(crate::volume::tracks_capacity).transpose()?;
-                set_or_remove(&mut storage.capacity_tracking, name.name.clone(), tracks_capacity);
+                set_or_remove(&mut storage.drivers, name.name.clone(), new.map(DriverInfo::read).transpose()?);
                 ClusterEvent::Storage
             }
             StorageKind::CsiStorageCapacity => {

@@ -191,9 +191,9 @@ impl StorageClassInfo {
     }
 }
 
-/// The maximum number of volumes that can be attached to a node, by CSI driver.
+/// The maximum number of volumes that can be attached to a node, for each of its CSI drivers. `None` is no limit.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct AttachLimits(pub(crate) HashMap<SmolStr, i64>);
+pub(crate) struct AttachLimits(pub(crate) HashMap<SmolStr, Option<i64>>);
 
 impl AttachLimits {
     /// Reads a CSINode.
@@ -201,13 +201,27 @@ impl AttachLimits {
         let node: CSINode = object.deserialize()?;
         let limit = |a: k8s_openapi::api::storage::v1::VolumeNodeResources| a.count.map(i64::from);
         let drivers = node.spec.drivers.into_iter();
-        Ok(Self(drivers.filter_map(|d| Some((d.name.into(), d.allocatable.and_then(limit)?))).collect()))
+        Ok(Self(drivers.map(|d| (d.name.into(), d.allocatable.and_then(limit))).collect()))
     }
 }
 
-/// Returns true if a CSIDriver object says that the driver reports its storage capacity.
-pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, kybern_json::Error> {
-    Ok(object.deserialize::<CSIDriver>()?.spec.storage_capacity.unwrap_or(false))
+/// The settings of a CSI driver that affect scheduling.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct DriverInfo {
+    tracks_capacity: bool,
+    /// True if pods with the driver's volumes may only run on nodes that have the driver.
+    pub(crate) is_required_on_node: bool,
+}
+
+impl DriverInfo {
+    /// Reads a CSIDriver.
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
+        let spec = object.deserialize::<CSIDriver>()?.spec;
+        Ok(Self {
+            tracks_capacity: spec.storage_capacity.unwrap_or(false),
+            is_required_on_node: spec.prevent_pod_scheduling_if_missing.unwrap_or(false),
+        })
+    }
 }
 
 /// The capacity that is available for a StorageClass in some part of the cluster.
@@ -270,8 +284,7 @@ pub(crate) struct PodClaims {
 pub(crate) struct StorageObjects {
     pub(crate) classes: HashMap<SmolStr, StorageClassInfo>,
     pub(crate) attach_limits: HashMap<SmolStr, AttachLimits>,
-    /// Whether each CSI driver reports its storage capacity.
-    pub(crate) capacity_tracking: HashMap<SmolStr, bool>,
+    pub(crate) drivers: HashMap<SmolStr, DriverInfo>,
     pub(crate) capacities: HashMap<NamespacedName, StorageCapacity>,
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
@@ -437,7 +450,7 @@ impl StorageObjects {
         candidates.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
     fn has_capacity(&self, claim: &Claim, class: &StorageClassInfo, node: &NodeInfo) -> bool {
-        if !self.capacity_tracking.get(&class.provisioner).copied().unwrap_or(false) {
+        if !self.drivers.get(&class.provisioner).is_some_and(|driver| driver.tracks_capacity) {
             return true;
         }
         self.capacities.values().any(|c| {

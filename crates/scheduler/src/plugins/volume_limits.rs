@@ -1,4 +1,5 @@
-//! For each CSI driver, only a limited number of volumes can be attached to a node.
+//! For each CSI driver, only a limited number of volumes can be attached to a node. A driver can also require
+//! that it is installed on the node.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{FilterPlugin, PreFilterResult};
@@ -6,7 +7,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use kybern_api::csi_migration::migrated_driver;
 use smol_str::SmolStr;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 pub(super) struct VolumeLimits;
 
@@ -35,7 +36,7 @@ impl FilterPlugin for VolumeLimits {
         "NodeVolumeLimits"
     }
     fn relevant_events(&self) -> EventKinds {
-        let volume_events = EventKinds::VOLUME_CLAIM.union(EventKinds::VOLUME);
+        let volume_events = EventKinds::VOLUME_CLAIM.union(EventKinds::VOLUME).union(EventKinds::STORAGE);
         EventKinds::CSI_NODE.union(EventKinds::NODE_ADDED).union(EventKinds::ASSIGNED_POD_REMOVED).union(volume_events)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -48,13 +49,21 @@ impl FilterPlugin for VolumeLimits {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let limits = &snapshot.objects.storage.attach_limits;
         let new_volumes: HashSet<(SmolStr, SmolStr)> = csi_volumes(pod, snapshot).into_iter().collect();
-        if new_volumes.is_empty() || limits.is_empty() {
+        let drivers: HashSet<SmolStr> = new_volumes.iter().map(|(driver, _)| driver.clone()).collect();
+        let is_required =
+            |name: &SmolStr| snapshot.objects.storage.drivers.get(name).is_some_and(|d| d.is_required_on_node);
+        let required_drivers: BTreeSet<SmolStr> = drivers.iter().filter(|name| is_required(name)).cloned().collect();
+        if new_volumes.is_empty() || (limits.is_empty() && required_drivers.is_empty()) {
             return PreFilterResult::Skip;
         }
-        let drivers: HashSet<SmolStr> = new_volumes.iter().map(|(driver, _)| driver.clone()).collect();
         PreFilterResult::filter(move |slot, what_if, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            let Some(node_limits) = limits.get(&node.name) else { return };
+            let node_limits = limits.get(&node.name);
+            let is_missing = |driver: &&SmolStr| node_limits.is_none_or(|limits| !limits.0.contains_key(*driver));
+            if let Some(driver) = required_drivers.iter().find(is_missing) {
+                return status.reject(format!("{driver} CSI driver is not installed on the node"));
+            }
+            let Some(node_limits) = node_limits else { return };
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
             let pod_volumes =
                 remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| csi_volumes(p, snapshot));
@@ -63,7 +72,7 @@ impl FilterPlugin for VolumeLimits {
                 attached_volumes.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
             let used_volumes: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached_volumes).collect();
             let exceeds_limit = |driver: &SmolStr| {
-                let Some(limit) = node_limits.0.get(driver) else { return false };
+                let Some(Some(limit)) = node_limits.0.get(driver) else { return false };
                 let count_for_driver =
                     |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
                 let additional_count = new_volumes.difference(&used_volumes).filter(|(d, _)| d == driver).count();

@@ -39,20 +39,13 @@ impl Strategy for CsiDriver {
     fn set_defaults(&self, obj: &mut Value) {
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::set_if_absent(spec, "attachRequired", true);
-        for key in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
+        for key in
+            ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount", "preventPodSchedulingIfMissing"]
+        {
             tree::set_if_absent(spec, key, false);
         }
         tree::set_if_absent(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
         tree::set_if_absent(spec, "volumeLifecycleModes", vec!["Persistent"]);
-    }
-    /// Drops `preventPodSchedulingIfMissing` unless the stored object already has it. Kubernetes v1.36 does the same,
-    /// because the `VolumeLimitScaling` feature gate is disabled by default.
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
-        const FIELD: &str = "preventPodSchedulingIfMissing";
-        let was_set = old.is_some_and(|old| old["spec"].get(FIELD).is_some());
-        if let Some(spec) = obj.get_mut("spec").filter(|_| !was_set) {
-            tree::remove(spec, FIELD);
-        }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
