@@ -1,7 +1,6 @@
 //! Defaults for pod specs. Most apply to both pods and pod templates; a few apply only to pods.
 
 use crate::meta::quantity::Quantity;
-use crate::quota::pod::peak_container_resources;
 use crate::tree::{
     at, at_mut, for_each, is_unset, object_or_insert, remove, set_default, set_default_if_zero, set_if_absent, text,
 };
@@ -72,47 +71,7 @@ pub(crate) fn set_pod_only_defaults(spec: &mut Value) {
             }
         });
     }
-    set_default_pod_level_hugepage_limits(spec);
-    set_default_pod_level_requests(spec);
 }
-
-/// Sets missing pod-level huge page limits to the containers' effective limits, if the pod has any pod-level resources.
-/// A page size that has a pod-level request gets no default, because its request and its limit must be equal.
-fn set_default_pod_level_hugepage_limits(spec: &mut Value) {
-    let is_empty = |path: &str| at(spec, path).and_then(Value::as_object).is_none_or(Map::is_empty);
-    if is_empty("resources.limits") && is_empty("resources.requests") {
-        return;
-    }
-    let container_limits = peak_container_resources(spec, "limits");
-    let Some(resources) = spec.get_mut("resources") else { return };
-    for (name, amount) in container_limits.iter().filter(|(name, _)| name.starts_with("hugepages-")) {
-        let has_request = at(resources, "requests").is_some_and(|requests| requests.get(name.as_str()).is_some());
-        if !has_request && let Some(limits) = object_or_insert(resources, "limits") {
-            set_if_absent(limits, name, amount.to_string());
-        }
-    }
-}
-
-/// Sets missing pod-level requests if the pod has pod-level limits. Each defaults to the containers' effective request
-/// (counting init containers and sidecars), or to the pod-level limit if no container requests the resource.
-fn set_default_pod_level_requests(spec: &mut Value) {
-    if at(spec, "resources.limits").and_then(Value::as_object).is_none_or(Map::is_empty) {
-        return;
-    }
-    let container_requests = peak_container_resources(spec, "requests");
-    let Some(resources) = spec.get_mut("resources") else { return };
-    for name in POD_LEVEL_RESOURCES {
-        if let Some(amount) = container_requests.get(name)
-            && let Some(requests) = object_or_insert(resources, "requests")
-        {
-            set_if_absent(requests, name, amount.to_string());
-        }
-    }
-    fill_requests_from_limits(resources);
-}
-
-/// Resources whose pod-level request defaults to the containers' effective request.
-const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// If only one of `serviceAccountName` and its older alias `serviceAccount` is set, copies its value to the other.
 fn sync_service_account_fields(spec: &mut Value) {
@@ -227,7 +186,7 @@ pub(super) fn round_to_milli(list: &mut Value) {
     }
 }
 
-fn fill_requests_from_limits(resources: &mut Value) {
+pub(super) fn fill_requests_from_limits(resources: &mut Value) {
     let requests = at(resources, "requests").and_then(Value::as_object);
     let missing_requests: Vec<(String, Value)> = at(resources, "limits")
         .and_then(Value::as_object)
@@ -399,55 +358,5 @@ mod tests {
         assert_eq!(spec["enableServiceLinks"], true);
         assert_eq!(spec["containers"][0]["ports"][0]["hostPort"], 80);
         assert_eq!(spec["containers"][0]["resources"]["requests"], json!({"cpu": "2m", "memory": "1Gi"}));
-    }
-
-    #[test]
-    fn pod_level_requests_default_to_the_sum_of_container_requests() {
-        let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
-        let mut spec =
-            json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": [container("100m"), container("1")]});
-        set_pod_only_defaults(&mut spec);
-        let expected = json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "1100m", "memory": "1Gi"}});
-        assert_eq!(spec["resources"], expected);
-    }
-
-    #[test]
-    fn pod_level_requests_include_init_containers_and_sidecars() {
-        let mut spec = json!({
-            "resources": {"limits": {"cpu": "4"}},
-            "initContainers": [{"resources": {"requests": {"memory": "1Gi"}}},
-                {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}],
-            "containers": [{"resources": {"requests": {"cpu": "100m", "memory": "1Mi"}}}, {}],
-        });
-        set_pod_only_defaults(&mut spec);
-        assert_eq!(spec["resources"], json!({"limits": {"cpu": "4"}, "requests": {"cpu": "300m", "memory": "1Gi"}}));
-    }
-
-    #[test]
-    fn pod_level_hugepages_default_to_the_sum_of_container_limits() {
-        let container = json!({"resources": {"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}}});
-        let mut spec = json!({"resources": {"requests": {"cpu": "1"}}, "containers": [container, container]});
-        set_pod_only_defaults(&mut spec);
-        let requests = json!({"cpu": "1", "memory": "2Gi", "hugepages-2Mi": "8Mi"});
-        assert_eq!(spec["resources"], json!({"limits": {"hugepages-2Mi": "8Mi"}, "requests": requests}));
-    }
-
-    #[test]
-    fn pod_level_hugepages_get_no_default_if_they_are_set_or_the_pod_has_no_resources() {
-        let container = json!({"resources": {"limits": {"hugepages-2Mi": "4Mi"}}});
-        let amounts = json!({"hugepages-2Mi": "6Mi"});
-        for resources in [json!({}), json!({"requests": amounts}), json!({"limits": amounts, "requests": amounts})] {
-            let mut spec = json!({"resources": resources, "containers": [container]});
-            set_pod_only_defaults(&mut spec);
-            assert_eq!(spec["resources"], resources);
-        }
-    }
-
-    #[test]
-    fn pod_level_resources_without_limits_get_no_defaults() {
-        let resources = json!({"requests": {"cpu": "1"}});
-        let mut spec = json!({"resources": resources, "containers": [{"resources": {"limits": {"memory": "1Gi"}}}]});
-        set_pod_only_defaults(&mut spec);
-        assert_eq!(spec["resources"], resources);
     }
 }

@@ -17,6 +17,7 @@ mod persistent_volume;
 mod persistent_volume_claim;
 mod pod;
 mod pod_cells;
+mod pod_level_resources;
 mod pod_selectors;
 mod pod_status;
 mod pod_template;

@@ -1,6 +1,7 @@
 //! Pod: containers that run together on a node.
 
 use super::pod_cells;
+use super::pod_level_resources;
 use super::pod_selectors;
 use super::pod_status;
 use super::qos;
@@ -64,6 +65,7 @@ impl Strategy for Pod {
         if let Some(old_pod) = old.filter(|_| ctx.subresource == "status") {
             pod_status::prepare(obj, old_pod);
         }
+        pod_level_resources::prepare(obj, old, ctx.subresource);
         if old.is_none() {
             pod_selectors::merge_label_keys(obj);
             validate::copy_app_armor_annotations(obj);

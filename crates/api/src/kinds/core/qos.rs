@@ -1,5 +1,6 @@
 //! The quality of service (QoS) class of a pod.
 
+use super::pod_level_resources::are_set;
 use crate::tree;
 use kybern_json::Value;
 
@@ -9,7 +10,7 @@ const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 /// Returns Guaranteed if every container has CPU and memory limits that equal its requests, BestEffort if no container
 /// has requests or limits, and Burstable otherwise. If the pod has pod-level resources, only those count.
 pub(super) fn class(pod: &Value) -> &'static str {
-    let pod_level_resources = tree::at(pod, "spec.resources");
+    let pod_level_resources = tree::at(pod, "spec.resources").filter(|_| are_set(&pod["spec"]));
     let containers = ["spec.containers", "spec.initContainers"].into_iter().flat_map(|path| tree::list(pod, path));
     let resources: Vec<Option<&Value>> = match pod_level_resources {
         Some(pod_resources) => vec![Some(pod_resources)],
@@ -40,6 +41,12 @@ fn amounts<'a>(resources: Option<&'a Value>, list: &str) -> impl Iterator<Item =
 mod tests {
     use super::*;
     use kybern_json::json;
+
+    #[test]
+    fn empty_pod_level_resources_do_not_count() {
+        let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
+        assert_eq!(class(&json!({"spec": {"resources": {}, "containers": containers}})), "Burstable");
+    }
 
     #[test]
     fn class_depends_on_requests_and_limits() {
