@@ -44,6 +44,7 @@ cases:
               - {type: AbleToScale, status: "True", reason: SucceededRescale, message: the HPA controller was able to update the target scale to 4}
               - {type: ScalingActive, status: "True", reason: ValidMetricFound, message: the HPA was able to successfully calculate a replica count from cpu resource utilization (percentage of request)}
               - {type: ScalingLimited, status: "False", reason: DesiredWithinRange, message: the desired count is within the acceptable range}
+              - {type: ScaledToZero, status: "False", reason: NotScaledToZero}
       - {event: "Normal SuccessfulRescale: New size: 4; reason: cpu resource utilization (percentage of request) above target"}
       - requeue: 15
   - name: usage within the tolerance does not scale

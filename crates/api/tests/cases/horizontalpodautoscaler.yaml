@@ -9,11 +9,19 @@ base:
 cases:
 - name: valid autoscaler
 - name: invalid replica bounds
-  set: [[/spec/minReplicas, 0], [/spec/maxReplicas, -1]]
+  since: "1.37"
+  set: [[/spec/minReplicas, -1], [/spec/maxReplicas, -2]]
   expect:
-  - "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"
-  - "spec.maxReplicas: Invalid value: -1: must be greater than 0"
-  - "spec.maxReplicas: Invalid value: -1: must be greater than or equal to `minReplicas`"
+  - "spec.minReplicas: Invalid value: -1: must be greater than or equal to 0"
+  - "spec.maxReplicas: Invalid value: -2: must be greater than 0"
+  - "spec.maxReplicas: Invalid value: -2: must be greater than or equal to `minReplicas`"
+- name: scaling to zero with an external metric
+  since: "1.37"
+  set: [[/spec/minReplicas, 0], [/spec/metrics, [{type: External, external: {metric: {name: queue}, target: {type: Value, value: "1"}}}]]]
+- name: scaling to zero with only metrics of pods
+  since: "1.37"
+  set: [[/spec/minReplicas, 0], [/spec/metrics, null]]
+  expect: ["spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas"]
 - name: no scale target
   set: [[/spec/scaleTargetRef, {kind: a/b}]]
   expect:

@@ -88,9 +88,6 @@ fn scalar_to_string(value: Option<&Value>) -> Option<String> {
 struct HorizontalPodAutoscaler;
 
 impl Strategy for HorizontalPodAutoscaler {
-    fn tracks_generation(&self, _def: &KindDef) -> bool {
-        false
-    }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         if ctx.subresource == "status" {

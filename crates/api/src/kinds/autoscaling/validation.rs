@@ -24,9 +24,7 @@ const METRIC_SOURCES: [(&str, &str); 5] = [
 /// scale target; the API version is then not checked.
 pub(super) fn validate_spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
-    if min_replicas.int().is_some_and(|n| n < 1) {
-        min_replicas.invalid("must be greater than or equal to 1", out);
-    }
+    min_replicas.not_negative(out);
     let max = max_replicas.int().unwrap_or(0);
     if max < 1 {
         max_replicas.invalid_value(&max.into(), "must be greater than 0", out);
@@ -42,8 +40,13 @@ pub(super) fn validate_spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool
     {
         api_version.invalid_value(&api_version.text().into(), &reason, out);
     }
-    for metric in spec.field("metrics").items() {
-        validate_metric(&metric, out);
+    let metrics = spec.field("metrics");
+    metrics.items().for_each(|metric| validate_metric(&metric, out));
+    if min_replicas.int() == Some(0)
+        && !metrics.items().any(|m| matches!(m.field("type").text(), "Object" | "External"))
+    {
+        metrics
+            .forbidden("must specify at least one Object or External metric to support scaling to zero replicas", out);
     }
     let behavior = spec.field("behavior");
     for direction in ["scaleUp", "scaleDown"] {

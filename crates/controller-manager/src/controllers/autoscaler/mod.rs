@@ -147,7 +147,12 @@ fn reconcile_autoscaler(
         }
     };
     let mut plan = Plan::none();
-    if let (Ok(target), Some((size, reason))) = (&target_result, rescale) {
+    if matches!(rescale, Some((0, _))) && !status.is_scaled_to_zero() {
+        // Without the condition, the target would never be scaled up again. So it is stored first, and the plan that
+        // this write triggers scales the target.
+        status.set_scaled_to_zero(true);
+        report_status(&mut plan, item, &autoscaler, &mut status)?;
+    } else if let (Ok(target), Some((size, reason))) = (&target_result, rescale) {
         if let Some(error) = context.failure {
             status.add_event(WARNING, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
             let text = format!("the HPA controller was unable to update the target scale: {error}");
@@ -168,6 +173,9 @@ fn reconcile_autoscaler(
             report_events(&mut plan, item, &mut status);
         }
     } else {
+        if status.is_scaled_to_zero() && target_replicas(&target_result).is_some_and(|replicas| replicas > 0) {
+            status.set_scaled_to_zero(false);
+        }
         report_status(&mut plan, item, &autoscaler, &mut status)?;
         schedule::remember_evaluation(&mut plan, context, &autoscaler, target_replicas(&target_result));
     }
@@ -188,7 +196,7 @@ fn desired_replicas(
     status.set_current_replicas(current);
     let spec = &input.autoscaler.spec;
     let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
-    if current == 0 && min != 0 {
+    if current == 0 && !status.is_scaled_to_zero() {
         let text = "scaling is disabled since the replica count of the target is zero";
         status.set_condition("ScalingActive", false, "ScalingDisabled", text.into());
         status.set_desired_replicas(0);

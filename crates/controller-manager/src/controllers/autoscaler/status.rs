@@ -9,6 +9,7 @@ use kybern_reconcile::view::PlanContext;
 pub(super) const WARNING: bool = true;
 /// The `warning` argument of `add_event` for an event of type Normal.
 pub(super) const NORMAL: bool = false;
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// A status under construction.
 pub(super) struct StatusBuilder<'a> {
@@ -21,7 +22,17 @@ pub(super) struct StatusBuilder<'a> {
 impl<'a> StatusBuilder<'a> {
     /// Starts with the stored status.
     pub(super) fn from_stored(context: &'a PlanContext<'a>, stored: &HorizontalPodAutoscaler) -> Self {
-        Self { context, status: stored.status.clone().unwrap_or_default(), events: Vec::new() }
+        let mut status = stored.status.clone().unwrap_or_default();
+        status.observed_generation = stored.metadata.generation;
+        Self { context, status, events: Vec::new() }
+    }
+    /// Returns true if the autoscaler, and not a user who wants to pause it, has scaled the target to zero.
+    pub(super) fn is_scaled_to_zero(&self) -> bool {
+        self.status.conditions.iter().flatten().any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
+    }
+    pub(super) fn set_scaled_to_zero(&mut self, is_true: bool) {
+        let (reason, verb) = if is_true { ("ScaledToZero", "scaled") } else { ("NotScaledToZero", "did not scale") };
+        self.set_condition(SCALED_TO_ZERO, is_true, reason, format!("the HPA controller {verb} the workload to zero"));
     }
     /// Sets a condition. `lastTransitionTime` only changes if the condition's status does.
     pub(super) fn set_condition(&mut self, condition_type: &str, is_true: bool, reason: &str, message: String) {
@@ -33,6 +44,7 @@ impl<'a> StatusBuilder<'a> {
         let condition = HorizontalPodAutoscalerCondition {
             type_: condition_type.into(),
             status: status.into(),
+            observed_generation: self.status.observed_generation,
             reason: Some(reason.into()),
             message: Some(message),
             last_transition_time: Some(last_transition_time.unwrap_or_else(|| self.context.time())),
@@ -54,6 +66,7 @@ impl<'a> StatusBuilder<'a> {
     }
     pub(super) fn record_scaling(&mut self, replicas: i32) {
         self.set_desired_replicas(replicas);
+        self.set_scaled_to_zero(replicas == 0);
         self.status.last_scale_time = Some(self.context.time());
     }
     pub(super) fn set_current_metrics(&mut self, metrics: Vec<MetricStatus>) {
