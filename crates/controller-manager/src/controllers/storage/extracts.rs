@@ -24,6 +24,8 @@ pub(super) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controll
 pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Annotation on a volume or claim that names the CSI driver that has replaced its in-tree provisioner.
 pub(super) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
+/// The condition of a bound claim that no pod uses.
+pub(super) const UNUSED: &str = "Unused";
 const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// A volume that a CSI driver manages.
@@ -73,6 +75,9 @@ pub(crate) struct ClaimExtract {
     pub(crate) volume: SmolStr,
     pub(super) selector: Option<Selector>,
     pub(crate) is_bound: bool,
+    pub(super) is_in_bound_phase: bool,
+    /// The status of the condition `Unused`, if the claim has it.
+    pub(super) is_unused: Option<bool>,
     pub(super) selected_node: SmolStr,
     /// Group and kind of the object from which the volume gets its content.
     pub(super) data_source: Option<(SmolStr, SmolStr)>,
@@ -176,6 +181,8 @@ fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, kybern_json
         volume: or_empty(spec.volume_name),
         selector: selector.map(|s| Selector::from_object(Some(&s)).unwrap_or(Selector::Nothing)),
         is_bound: annotation(&claim.metadata, BIND_COMPLETED).is_some(),
+        is_in_bound_phase: status.phase.as_deref() == Some("Bound"),
+        is_unused: status.conditions.iter().flatten().find(|c| c.type_ == UNUSED).map(|c| c.status == "True"),
         selected_node: annotation(&claim.metadata, SELECTED_NODE).unwrap_or_default(),
         data_source: spec.data_source_ref.map(|source| (or_empty(source.api_group), source.kind.into())),
     })

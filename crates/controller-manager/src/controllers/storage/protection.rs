@@ -1,10 +1,10 @@
 //! Keeps deleted PersistentVolumeClaims, PersistentVolumes and VolumeAttributesClasses until they are no longer used.
 
-use super::extracts::{ClaimExtract, VolumeExtract};
+use super::extracts::{ClaimExtract, UNUSED, VolumeExtract};
 use super::merge_patch;
 use crate::extracts::PodExtract;
 use crate::indexes::PODS_BY_CLAIM;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kybern_client::store::{Delta, Item};
 use kybern_client::typed;
@@ -12,7 +12,7 @@ use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, Plan, Precondition};
-use kybern_reconcile::view::{PlanContext, View};
+use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 const CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 
-/// Returns the controller that protects claims while pods use them.
+/// Returns the controller that protects claims while pods use them, and sets their condition `Unused`.
 pub(crate) fn claim_protection() -> ControllerDef {
     ControllerDef {
         name: "pvc-protection-controller",
@@ -28,7 +28,10 @@ pub(crate) fn claim_protection() -> ControllerDef {
             Watch::primary::<PersistentVolumeClaim>(),
             Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_CLAIM),
         ],
-        writes: vec![Access::to::<PersistentVolumeClaim>(&["update", "patch"])],
+        writes: vec![
+            Access::to::<PersistentVolumeClaim>(&["update", "patch"]),
+            Access::subresource::<PersistentVolumeClaim>("status", &["update", "patch"]),
+        ],
         initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan_claim),
@@ -77,7 +80,8 @@ fn class_key(name: &SmolStr) -> Option<Key> {
     (!name.is_empty()).then(|| Key::new("", name.clone()))
 }
 
-/// Returns the keys of the pod's claims that are being deleted, because the pod may have stopped using them.
+/// Returns the keys of the pod's claims if the pod has started or stopped using them, and otherwise of those that are
+/// being deleted.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let pods = [&delta.old, &delta.new].into_iter().flatten();
     let claim_keys = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
@@ -87,14 +91,55 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
         let claim = view.get::<PersistentVolumeClaim>(&key.namespace, &key.name);
         claim.is_some_and(|c| c.object.metadata.deletion_timestamp.is_some())
     };
-    claim_keys.filter(is_deleting).collect()
+    let [old_claims, new_claims] = [&delta.old, &delta.new].map(|pod| pod.as_ref().and_then(claims_in_use));
+    claim_keys.filter(|key| old_claims != new_claims || is_deleting(key)).collect()
+}
+
+/// Returns a pod's claims, unless the pod has terminated.
+fn claims_in_use(pod: &Item) -> Option<&[SmolStr]> {
+    pod.extract::<PodExtract>().filter(|extract| !extract.phase.is_terminal()).map(|extract| &*extract.claims)
+}
+
+/// Updates a bound claim's condition `Unused`, if it is missing or outdated. Unscheduled pods count as users.
+fn update_unused_condition(context: &PlanContext<'_>, key: &Key, claim: &Item) -> Result<Option<Action>, Error> {
+    let Some(extract) = claim.extract::<ClaimExtract>().filter(|claim| claim.is_in_bound_phase) else {
+        return Ok(None);
+    };
+    let pods = context.view.of::<Pod>();
+    let is_unused =
+        pods.lookup(PODS_BY_CLAIM, Some(key.namespace.as_str()), &key.name).all(|pod| claims_in_use(pod).is_none());
+    if extract.is_unused == Some(is_unused) {
+        return Ok(None);
+    }
+    let (status, reason, message) = if is_unused {
+        ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
+    } else {
+        ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
+    };
+    let stored: PersistentVolumeClaim = decode(claim)?;
+    let mut conditions = stored.status.and_then(|status| status.conditions).unwrap_or_default();
+    conditions.retain(|condition| condition.type_ != UNUSED);
+    conditions.push(PersistentVolumeClaimCondition {
+        type_: UNUSED.into(),
+        status: status.into(),
+        reason: Some(reason.into()),
+        message: Some(message.into()),
+        last_transition_time: Some(context.time()),
+        last_probe_time: None,
+    });
+    Ok(Some(merge_patch::<PersistentVolumeClaim>(claim, "status", json!({"status": {"conditions": conditions}}))))
 }
 
 fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
-    plan.add_action(add_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER));
+    if metadata.deletion_timestamp.is_none() {
+        let finalizer_patch = add_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER);
+        // Both patches require the current resource version, so a plan can contain only one.
+        plan.add_action(finalizer_patch.or(update_unused_condition(context, key, claim)?));
+        return Ok(plan);
+    }
     // A pod that has shut down (it is being deleted, with no grace period left) does not protect the claim for its own
     // ephemeral volume. Otherwise, a pod with a finalizer that waits for the claim's deletion would cause a deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
@@ -104,9 +149,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         consumer.is_some_and(|extract| !extract.is_shut_down || !is_owned_by(pod))
     };
     let pods = context.view.of::<Pod>();
-    if metadata.deletion_timestamp.is_none()
-        || pods.lookup(PODS_BY_CLAIM, Some(key.namespace.as_str()), &key.name).any(uses_claim)
-    {
+    if pods.lookup(PODS_BY_CLAIM, Some(key.namespace.as_str()), &key.name).any(uses_claim) {
         return Ok(plan);
     }
     let Some(removal) = remove_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER) else { return Ok(plan) };
