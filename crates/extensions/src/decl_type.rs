@@ -12,6 +12,8 @@ use std::sync::Arc;
 const DELIMITER_BYTES: u64 = 2;
 /// Maximum size of a character in UTF-8, in bytes.
 const MAX_CHAR_BYTES: u64 = 4;
+/// Maximum length of an object's name.
+const MAX_NAME_LENGTH: u64 = 253;
 
 /// Returns the declared CEL type of a schema node. Returns `None` if the schema does not define the node's type, in
 /// which case CEL rules cannot read the node. `name` is the name used for an object type in error messages. If
@@ -83,15 +85,20 @@ fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclTyp
         fields.push((field.to_string(), decl_type));
     }
     if is_resource {
-        add_resource_fields(&mut fields, name);
+        add_resource_fields(&mut fields, schema, name);
     }
     Some(DeclType::object(ObjectType::new(name, fields), min_size))
 }
 
 /// Adds the fields that every resource has: `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
-fn add_resource_fields(fields: &mut Vec<(String, Arc<DeclType>)>, name: &str) {
+fn add_resource_fields(fields: &mut Vec<(String, Arc<DeclType>)>, schema: &Schema, name: &str) {
     let string = || Arc::new(DeclType::simple(Type::String, MAX_REQUEST_BYTES - DELIMITER_BYTES, DELIMITER_BYTES));
-    let names = [("name".to_owned(), string()), ("generateName".to_owned(), string())];
+    // A generated name has at least one more character than its prefix.
+    let names = [("name", MAX_NAME_LENGTH), ("generateName", MAX_NAME_LENGTH - 1)].map(|(field, limit)| {
+        let declared = schema.property("metadata").and_then(|m| m.property(field)?.value_validation()?.length.max);
+        let max_bytes = declared.unwrap_or(limit).min(limit) * MAX_CHAR_BYTES;
+        (field.to_owned(), Arc::new(DeclType::simple(Type::String, max_bytes, DELIMITER_BYTES)))
+    });
     let metadata = DeclType::object(ObjectType::new(format!("{name}.metadata"), names), DELIMITER_BYTES);
     fields.retain(|(field, _)| !matches!(field.as_str(), "apiVersion" | "kind" | "metadata"));
     fields.push(("apiVersion".into(), string()));

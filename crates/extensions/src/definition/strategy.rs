@@ -66,8 +66,8 @@ impl Strategy for DefinitionStrategy {
         if ctx.subresource == "status" {
             return Vec::new();
         }
-        let mut warnings = format_warnings(obj);
-        let old_warnings = old.map(format_warnings).unwrap_or_default();
+        let mut warnings = schema_warnings(obj);
+        let old_warnings = old.map(schema_warnings).unwrap_or_default();
         warnings.retain(|warning| old_warnings.binary_search(warning).is_err());
         warnings
     }
@@ -94,12 +94,12 @@ impl Strategy for DefinitionStrategy {
     }
 }
 
-/// Returns a sorted list of warnings, one for each `format` in the schemas that the server does not recognize.
-fn format_warnings(definition: &Value) -> Vec<String> {
+/// Returns sorted warnings about unknown formats in the schemas, and about sets whose items are not scalars.
+fn schema_warnings(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for version in list(definition, "spec.versions") {
         if let Some(schema) = version.pointer("/schema/openAPIV3Schema") {
-            collect_format_warnings(schema, &mut warnings);
+            collect_schema_warnings(schema, &mut warnings);
         }
     }
     warnings.sort_unstable();
@@ -107,26 +107,43 @@ fn format_warnings(definition: &Value) -> Vec<String> {
     warnings
 }
 
-fn collect_format_warnings(schema: &Value, warnings: &mut Vec<String>) {
+fn collect_schema_warnings(schema: &Value, warnings: &mut Vec<String>) {
     let (ty, format) = (text(schema, "type"), text(schema, "format"));
     if !format.is_empty() && !formats::is_known(ty, format) {
         warnings.push(format!("unrecognized format {format:?}"));
     }
+    let item_type = text(schema, "items.type");
+    if text(schema, "x-kubernetes-list-type") == "set" && matches!(item_type, "object" | "array") {
+        warnings.push(format!(
+            "x-kubernetes-list-type: set for items of type {item_type:?} is not supported by server-side apply or CEL \
+             validation rules"
+        ));
+    }
     for combined in ["allOf", "anyOf", "oneOf"].iter().flat_map(|name| list(schema, name)) {
-        collect_format_warnings(combined, warnings);
+        collect_schema_warnings(combined, warnings);
     }
     let Some(schema) = schema.as_object() else { return };
     if let Some(Value::Object(fields)) = schema.get("properties") {
-        fields.values().for_each(|field| collect_format_warnings(field, warnings));
+        fields.values().for_each(|field| collect_schema_warnings(field, warnings));
     }
     for inner in ["items", "additionalProperties", "not"].iter().filter_map(|name| schema.get(name)) {
-        collect_format_warnings(inner, warnings);
+        collect_schema_warnings(inner, warnings);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_sets_of_objects_or_lists_get_a_warning() {
+        for (item_type, count) in [("object", 1), ("array", 1), ("string", 0)] {
+            let mut warnings = Vec::new();
+            let schema = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": item_type}});
+            collect_schema_warnings(&schema, &mut warnings);
+            assert_eq!(warnings.len(), count, "{item_type}");
+        }
+    }
 
     #[test]
     fn a_new_definition_gets_default_names_and_a_stored_version() {
