@@ -16,10 +16,17 @@ pub const MUST_BE_DNS_NAME: &str = "must be a DNS name, not an IP address";
 /// Validates an IP address. An IPv4-mapped address is rejected, because programs disagree about its family.
 pub fn validate_ip(address: &Field<'_, '_>, out: &mut Causes) {
     match address.text().parse::<IpAddr>() {
+        Err(_) if is_ipv4_with_leading_zeros(address.text()) => address.invalid("must not have leading 0s", out),
         Err(_) => address.invalid_value(&address.text().into(), INVALID_IP, out),
         Ok(ip) if ip.to_canonical() != ip => address.invalid("must not be an IPv4-mapped IPv6 address", out),
         Ok(_) => {}
     }
+}
+
+/// Returns true for an address such as `010.0.0.1`, which some programs read as decimal and others as octal.
+fn is_ipv4_with_leading_zeros(text: &str) -> bool {
+    let is_octet = |part: &str| !part.starts_with('+') && part.parse::<u8>().is_ok();
+    text.split('.').count() == 4 && text.split('.').all(is_octet) && text.parse::<IpAddr>().is_err()
 }
 
 /// Validates a CIDR.

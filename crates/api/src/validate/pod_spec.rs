@@ -38,7 +38,7 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the spec of a pod (if `is_pod`) or of a template, reporting errors in the same order as Kubernetes.
 pub(super) fn validate_pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
-    validate_containers(spec, is_pod, out);
+    validate_containers(spec, out);
     validate_pod_resources(spec, out);
     validate_host_network_ports(spec, is_pod, out);
     spec.field("restartPolicy").one_of(&["Always", "OnFailure", "Never"], out);
@@ -74,10 +74,10 @@ pub(super) fn validate_pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Ca
     env::validate_env_file_volumes(spec, out);
 }
 
-fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+fn validate_containers(spec: &Field<'_, '_>, out: &mut Causes) {
     let (volume_list, claim_list) = (spec.field("volumes"), spec.field("resourceClaims"));
     let context = PodContext {
-        volumes: volumes::validate_volumes(&volume_list, is_pod, out),
+        volumes: volumes::validate_volumes(&volume_list, out),
         claims: resource_claims::validate_pod_claims(&claim_list, out),
         grace_period: spec.field("terminationGracePeriodSeconds").int(),
         never_restarts: spec.field("restartPolicy").text() == "Never",

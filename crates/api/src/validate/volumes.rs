@@ -22,11 +22,11 @@ impl<'v> Volumes<'v> {
 }
 
 /// Validates `spec.volumes` in a pod or a template, and returns the volumes that are valid.
-pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
+pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, out: &mut Causes) -> Volumes<'v> {
     let mut valid_volumes = HashMap::new();
     for volume in volumes.items() {
         let errors_before = out.len();
-        validate_volume_source(&volume, is_pod, out);
+        validate_volume_source(&volume, out);
         let name = volume.field("name");
         name.require_valid(names::label, out);
         if valid_volumes.contains_key(name.text()) {
@@ -39,7 +39,7 @@ pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &
     Volumes(valid_volumes)
 }
 
-fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+fn validate_volume_source(volume: &Field<'_, '_>, out: &mut Causes) {
     let mut sources = SOURCES.iter().filter(|(source_type, _)| volume.field(source_type).is_present());
     let Some((source_type, _)) = sources.next() else {
         return volume.required("must specify a volume type", out);
@@ -61,9 +61,7 @@ fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes
         "csi" => validate_inline_csi_source(&source, out),
         "ephemeral" => validate_ephemeral_volume(&source, out),
         "image" => {
-            if is_pod {
-                source.field("reference").require(out);
-            }
+            source.field("reference").require(out);
             source.field("pullPolicy").optional_one_of(&["Always", "IfNotPresent", "Never"], out);
         }
         _ => {}

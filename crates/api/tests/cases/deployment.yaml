@@ -83,3 +83,7 @@ cases:
 - name: an invalid deletion cost in the template
   set: [[/spec/template/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: x}]]
   expect: ["spec.template.annotations[controller.kubernetes.io/pod-deletion-cost]: Invalid value: \"x\": must be a 32bit integer"]
+- name: an image volume without a reference
+  since: "1.37"
+  set: [[/spec/template/spec/volumes, [{name: v, image: {}}]]]
+  expect: ["spec.template.spec.volumes[0].image.reference: Required value"]

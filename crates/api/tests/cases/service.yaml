@@ -129,3 +129,9 @@ cases:
 - name: contradictory topology annotations
   set: [[/metadata/annotations, {service.kubernetes.io/topology-mode: Auto, service.kubernetes.io/topology-aware-hints: Disabled}]]
   expect: ["metadata.annotations[service.kubernetes.io/topology-mode]: Invalid value: \"Auto\": must match annotations[service.kubernetes.io/topology-aware-hints] when both are specified"]
+- name: ambiguous external addresses
+  since: "1.36"
+  set: [[/spec/externalIPs, ["010.0.0.1", "::ffff:10.0.0.1"]]]
+  expect:
+  - 'spec.externalIPs[0]: Invalid value: "010.0.0.1": must not have leading 0s'
+  - 'spec.externalIPs[1]: Invalid value: "::ffff:10.0.0.1": must not be an IPv4-mapped IPv6 address'

@@ -101,7 +101,8 @@ fn validate_user(user: &Field<'_, '_>, spec: &Value, out: &mut Causes) {
         return user.forbidden("cannot be set for a windows pod", out);
     }
     let groups = user.field("supplementalGroups");
-    for id in [user.field("uid"), user.field("gid")].into_iter().chain(groups.items()) {
+    user.field("uid").in_range(0..=i64::from(u32::MAX), out);
+    for id in std::iter::once(user.field("gid")).chain(groups.items()) {
         id.in_range(0..=ID_MAX, out);
     }
 }

@@ -17,17 +17,17 @@ const CONTAINER_LISTS: [(&str, &str); 3] = [
     ("ephemeralContainerStatuses", "ephemeralContainers"),
 ];
 
-/// Keeps the stored QoS class and observed generation if the update omits them, and makes `podIP` and `podIPs` agree.
-/// If they contradict each other, `podIP` takes precedence, because older clients set only that field.
+/// Keeps the stored QoS class, observed generation and claim statuses if the update omits them, and makes `podIP` and
+/// `podIPs` agree. If they contradict each other, `podIP` takes precedence, because older clients set only that field.
 pub(super) fn prepare(pod: &mut Value, old_pod: &Value) {
     let old_class = tree::text(old_pod, "status.qosClass");
     if tree::text(pod, "status.qosClass").is_empty() && !old_class.is_empty() {
         set_status_field(pod, "qosClass", old_class.into());
     }
-    if let Some(generation) = tree::int(old_pod, "status.observedGeneration")
-        && tree::int(pod, "status.observedGeneration").is_none()
-    {
-        set_status_field(pod, "observedGeneration", generation.into());
+    for key in ["observedGeneration", "resourceClaimStatuses", "extendedResourceClaimStatus"] {
+        if let Some(stored) = old_pod["status"].get(key).filter(|_| tree::is_unset(pod["status"].get(key))) {
+            set_status_field(pod, key, stored.clone());
+        }
     }
     let primary_ip = tree::text(pod, "status.podIP");
     let first_ip = tree::list(pod, "status.podIPs").first().map_or("", |entry| tree::text(entry, "ip"));

@@ -1,0 +1,10 @@
+- name: a status update keeps the claim statuses that it omits
+  kind: Pod
+  since: "1.37"
+  steps:
+  - create: {spec: {containers: [{name: c, image: i}], resourceClaims: [{name: gpu, resourceClaimTemplateName: t}]}}
+  - subresource: status
+    merge: {status: {resourceClaimStatuses: [{name: gpu, resourceClaimName: generated}]}}
+  - subresource: status
+    update: {status: {resourceClaimStatuses: null}}
+    values: {/status/resourceClaimStatuses/0/resourceClaimName: generated}
