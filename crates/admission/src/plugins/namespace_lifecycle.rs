@@ -21,14 +21,14 @@ impl Plugin for NamespaceLifecycle {
         if req.is_main_resource("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
-        let is_write = matches!(req.operation, Operation::Create | Operation::Update);
-        if !is_write || !req.def.namespaced() || req.is_for("authorization.k8s.io", "localsubjectaccessreviews") {
+        let is_create = req.operation == Operation::Create;
+        if !is_create || !req.def.namespaced() || req.is_for("authorization.k8s.io", "localsubjectaccessreviews") {
             return Ok(());
         }
         let Some(namespace) = ctx.objects.get("", "namespaces", "", req.namespace) else {
             return Err(Status::not_found("", "namespaces", req.namespace));
         };
-        if req.operation == Operation::Create && namespace.metadata.deletion_timestamp.is_some() {
+        if namespace.metadata.deletion_timestamp.is_some() {
             return Err(namespace_terminating_error(req));
         }
         Ok(())

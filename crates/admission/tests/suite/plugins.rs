@@ -54,7 +54,7 @@ fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
     assert!(send_config_map("ns", Operation::Create).is_ok());
     let missing = send_config_map("missing", Operation::Create).expect_err("refused");
     assert_eq!((missing.code, missing.message.as_str()), (404, "namespaces \"missing\" not found"));
-    assert_eq!(send_config_map("missing", Operation::Update).expect_err("refused").code, 404);
+    assert!(send_config_map("missing", Operation::Update).is_ok());
     assert!(send_config_map("missing", Operation::Delete).is_ok());
     let terminating = send_config_map("dying", Operation::Create).expect_err("refused");
     assert_eq!(terminating.reason, Reason::Forbidden);

@@ -8,11 +8,22 @@ use kybern_api::environment::Lister;
 use kybern_extensions::webhook::{EXEMPT_RESOURCES, GROUP, MatchAttributes, MatchResources};
 use kybern_json::Value;
 
+/// Resources whose objects are never stored.
+const UNSTORED_RESOURCES: [(&str, &str); 6] = [
+    ("authentication.k8s.io", "tokenreviews"),
+    ("authentication.k8s.io", "selfsubjectreviews"),
+    ("authorization.k8s.io", "subjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectaccessreviews"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectrulesreviews"),
+];
+
 impl AdmissionPipeline<'_> {
     /// Returns true for requests to webhook configurations and admission policies. These requests are exempt from
-    /// webhooks, so that a broken webhook or policy can always be deleted.
+    /// webhooks, so that a broken webhook or policy can always be deleted. So are reviews, which are never stored.
     pub(super) fn is_exempt_from_webhooks(&self) -> bool {
-        self.def.group == GROUP && EXEMPT_RESOURCES.contains(&self.def.plural.as_str())
+        let (group, plural) = (self.def.group.as_str(), self.def.plural.as_str());
+        (group == GROUP && EXEMPT_RESOURCES.contains(&plural)) || UNSTORED_RESOURCES.contains(&(group, plural))
     }
 
     /// Returns the request's resource in the version that one of the rules matches, or `None` if the rules or selectors

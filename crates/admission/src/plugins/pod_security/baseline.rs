@@ -240,7 +240,7 @@ pub(super) fn unconfined_seccomp_details(pod: &Pod<'_>) -> Vec<String> {
 
 /// Safe sysctls, which only affect the pod that sets them. They are ordered by the Kubernetes version that added them,
 /// so that each function below can use a prefix of the list (`sysctls_v27` is for v1.27 and later).
-const SAFE_SYSCTLS: [&str; 12] = [
+const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_unprivileged_port_start",
@@ -253,6 +253,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
 ];
 
 pub(super) fn sysctls_v0(pod: &Pod<'_>) -> Option<Finding> {
@@ -268,6 +270,10 @@ pub(super) fn sysctls_v29(pod: &Pod<'_>) -> Option<Finding> {
 }
 
 pub(super) fn sysctls_v32(pod: &Pod<'_>) -> Option<Finding> {
+    sysctls(pod, &SAFE_SYSCTLS[..12])
+}
+
+pub(super) fn sysctls_v37(pod: &Pod<'_>) -> Option<Finding> {
     sysctls(pod, &SAFE_SYSCTLS)
 }
 

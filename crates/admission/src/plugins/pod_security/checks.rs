@@ -52,6 +52,7 @@ const CHECKS: &[Check] = &[
             (27, baseline::sysctls_v27),
             (29, baseline::sysctls_v29),
             (32, baseline::sysctls_v32),
+            (37, baseline::sysctls_v37),
         ],
     ),
     new_check(Level::Baseline, &[(0, baseline::windows_host_process)]),

@@ -16,16 +16,6 @@ use kybern_extensions::policy::{Binding, ParamRef, Policy};
 use kybern_extensions::webhook::{MatchAttributes, MatchResources};
 use kybern_json::Value;
 
-/// Resources whose objects are never stored.
-const UNSTORED_RESOURCES: [(&str, &str); 6] = [
-    ("authentication.k8s.io", "tokenreviews"),
-    ("authentication.k8s.io", "selfsubjectreviews"),
-    ("authorization.k8s.io", "subjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectaccessreviews"),
-    ("authorization.k8s.io", "localsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectrulesreviews"),
-];
-
 /// A policy that matches a request, with one of its bindings and one of the binding's parameters.
 struct Invocation<'p, P> {
     policy: &'p P,
@@ -48,8 +38,7 @@ impl AdmissionPipeline<'_> {
     /// Returns true for requests that no policy applies to: requests to policies and bindings, so that those can always
     /// be deleted, and requests to resources that are never stored.
     fn is_exempt_from_policies(&self) -> bool {
-        let is_policy = self.is_exempt_from_webhooks() && !self.def.plural.ends_with("webhookconfigurations");
-        is_policy || UNSTORED_RESOURCES.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
+        self.is_exempt_from_webhooks() && !self.def.plural.ends_with("webhookconfigurations")
     }
 
     /// Returns the policies that match the request, with their parameters, in evaluation order. A misconfigured policy
