@@ -224,6 +224,10 @@ impl Paths {
     pub fn device_plugins(&self) -> PathBuf {
         self.kubelet_dir.join("device-plugins")
     }
+    /// The directory of the archives that `/checkpoint` creates.
+    pub fn container_checkpoints(&self) -> PathBuf {
+        self.kubelet_dir.join("checkpoints")
+    }
     /// The socket of the pod-resources API.
     pub fn pod_resources_socket(&self) -> PathBuf {
         self.kubelet_dir.join("pod-resources/kubelet.sock")

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -284,6 +284,10 @@ impl Runtime for FakeRuntime {
     }
     async fn reopen_log(&self, id: &str) -> Result<()> {
         self.record_call("ReopenContainerLog", id).map(drop)
+    }
+    async fn checkpoint_container(&self, id: &str, archive: &Path, _timeout: Duration) -> Result<()> {
+        drop(self.record_call("CheckpointContainer", id)?);
+        std::fs::write(archive, id).map_err(Error::file("write", archive))
     }
     async fn remove_container(&self, id: &str) -> Result<()> {
         self.record_call("RemoveContainer", id)?.containers.remove(id);

@@ -13,6 +13,7 @@ pub mod stub;
 use crate::error::{Error, Result};
 use crate::operation_metrics::RUNTIME_OPERATIONS;
 use kybern_wire::cri as pb;
+use std::path::Path;
 use std::time::Duration;
 
 /// The sandbox and container label that holds the pod's name.
@@ -85,6 +86,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn update_container(&self, id: &str, resources: pb::LinuxContainerResources) -> Result<()>;
     /// Reopens a container's log file after it was renamed.
     async fn reopen_log(&self, id: &str) -> Result<()>;
+    /// Saves the state of a running container to an archive. The container keeps running.
+    async fn checkpoint_container(&self, id: &str, archive: &Path, timeout: Duration) -> Result<()>;
     /// Removes a stopped container. Idempotent.
     async fn remove_container(&self, id: &str) -> Result<()>;
     /// Returns all containers, or those of one pod.

@@ -2,7 +2,7 @@
 //! server's node proxy.
 
 use super::access::AccessChecker;
-use crate::stream::{ResponseBytes, StreamHandlers};
+use crate::stream::{CHECKPOINT_PATH, ResponseBytes, StreamHandlers};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 const CONTAINER_LOGS: &str = "/containerLogs/";
 /// Maps path prefixes to subresources of `nodes`, in the order in which the kubelet checks them. Permission for any one
 /// of a path's subresources is enough.
-static SUBRESOURCES: [(&str, &[&str]); 7] = [
+static SUBRESOURCES: [(&str, &[&str]); 8] = [
     ("/configz", &["configz", "proxy"]),
     ("/healthz", &["healthz", "proxy"]),
     ("/pods", &["pods", "proxy"]),
@@ -30,6 +30,7 @@ static SUBRESOURCES: [(&str, &[&str]); 7] = [
     ("/stats", &["stats"]),
     ("/metrics", &["metrics"]),
     ("/logs", &["log"]),
+    ("/checkpoint", &["checkpoint"]),
 ];
 
 /// An HTTP response with a streaming body.
@@ -52,10 +53,10 @@ impl RequestHandler {
         if let Some(denial) = self.check_permission(&user, &request.method, request.uri.path()).await {
             return denial;
         }
-        if request.method != Method::GET {
+        if request.method != Method::GET && !request.uri.path().starts_with(CHECKPOINT_PATH) {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
-        let result = match parse_target(&request.uri) {
+        let result = match parse_target(&request.method, &request.uri) {
             Ok(target) => self.handlers.clone().serve_local_request(target).await,
             Err(status) => Err(status),
         };
@@ -117,12 +118,12 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
 }
 
 /// Translates a URI to a request for the handlers in `StreamHandlers`.
-fn parse_target(uri: &Uri) -> Result<StreamTarget, Status> {
+fn parse_target(method: &Method, uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);
     }
     let path = uri.path_and_query().map(|path| path.as_str().to_owned()).unwrap_or_default();
-    Ok(StreamTarget::Http(Http { method: "GET".into(), path, ..Http::default() }))
+    Ok(StreamTarget::Http(Http { method: method.to_string(), path, ..Http::default() }))
 }
 
 /// Parses `NAMESPACE/POD/CONTAINER` and the query parameters of a log request.

@@ -166,6 +166,9 @@ async fn requests_are_authenticated_and_authorized() {
         ("GET /containerLogs/ns/p/c?tailLines=1", "admin", 200, "last line"),
         ("GET /containerLogs/ns/p/other", "admin", 400, "container other is not in pod p"),
         ("GET /exec/ns/p/c?command=id", "admin", 404, "the node does not serve /exec/ns/p/c"),
+        ("POST /checkpoint/ns/p/c", "prometheus", 403, "verb=create, resource=nodes, subresource(s)=[checkpoint]"),
+        ("POST /checkpoint/ns/p/c", "admin", 200, "/checkpoints/checkpoint-p_ns-c-"),
+        ("GET /checkpoint/ns/p/c", "admin", 405, "Method Not Allowed"),
         ("POST /exec/ns/p/c?command=id", "admin", 405, "Method Not Allowed"),
     ] {
         let response = fixture.send(request, None, token).await;

@@ -5,6 +5,7 @@
 mod blob;
 mod command;
 mod configz;
+mod container_checkpoint;
 mod healthz;
 mod local;
 mod log_query;
@@ -16,6 +17,7 @@ mod tcp_relay;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use container_checkpoint::CHECKPOINT_PATH;
 pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
@@ -257,6 +259,13 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
             match handlers.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
                 Ok(response) => ("application/json", response.to_string().into()),
                 Err(status) => return pending_channel.reject(&status),
+            }
+        }
+        _ if path.starts_with(CHECKPOINT_PATH) => {
+            match container_checkpoint::respond(handlers, &request.method, &path[CHECKPOINT_PATH.len()..], query).await
+            {
+                Ok(response) => ("application/json", response.into()),
+                Err((code, text)) => return send_body(pending_channel.accept(code, "text/plain"), text.into()).await,
             }
         }
         HOST_PATH => match handle_host_request(handlers, request).await {

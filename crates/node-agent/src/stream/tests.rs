@@ -60,7 +60,8 @@ impl ContainerLookup for SingleContainer {
 
 /// Returns the stream handlers for a node with one container, which logs to the file `log`.
 pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContainer>) {
-    let config = Config::new("n1", &log.with_extension("data"), &log.with_extension("state"), [10, 0, 0, 2].into());
+    let mut config = Config::new("n1", &log.with_extension("data"), &log.with_extension("state"), [10, 0, 0, 2].into());
+    config.kubelet_dir = log.with_extension("kubelet");
     let paths = config.paths();
     let container = Arc::new(SingleContainer { log, running: true.into(), restarts: 0.into() });
     let clock = Arc::new(FixedClock::new(NOW.parse().expect("time")));

@@ -127,6 +127,7 @@ pub fn operation_type(call: &'static str) -> &'static str {
         "StartContainer" => "start_container",
         "StopContainer" => "stop_container",
         "RemoveContainer" => "remove_container",
+        "CheckpointContainer" => "checkpoint_container",
         "ListContainers" => "list_containers",
         "ContainerStatus" => "container_status",
         "UpdateContainerResources" => "update_container",
@@ -273,6 +274,14 @@ impl Runtime for CriClient {
         with_timeout(CALL_TIMEOUT, "ReopenContainerLog", self.runtime.clone().reopen_container_log(request))
             .await
             .map(drop)
+    }
+    async fn checkpoint_container(&self, id: &str, archive: &Path, timeout: Duration) -> Result<()> {
+        let request = pb::CheckpointContainerRequest {
+            container_id: id.into(),
+            location: archive.display().to_string(),
+            timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
+        };
+        with_timeout(timeout, "CheckpointContainer", self.runtime.clone().checkpoint_container(request)).await.map(drop)
     }
     async fn remove_container(&self, id: &str) -> Result<()> {
         let request = pb::RemoveContainerRequest { container_id: id.into() };
