@@ -312,6 +312,11 @@ impl Cgroups {
         self.read_byte_count(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_THRESHOLD)
     }
 
+    /// Returns the swap limit of a cgroup in bytes. None if there is no separate limit, as on cgroup v1.
+    pub(crate) fn swap_limit(&self, cgroup: &str) -> Option<i64> {
+        self.read_byte_count(cgroup, "memory.swap.max", "memory.swap.max")
+    }
+
     /// Returns the limit on the processes and threads of a cgroup. None means unlimited.
     pub(crate) fn pid_limit(&self, cgroup: &str) -> Option<i64> {
         self.read(cgroup, "pids.max", "pids.max")?.trim().parse().ok()

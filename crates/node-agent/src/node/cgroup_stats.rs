@@ -14,6 +14,12 @@ const NANOS_PER_SECOND: f64 = 1e9;
 /// that converts the value to the metric's unit.
 type ValueSource = (&'static str, &'static str, f64);
 
+const SWAP_USAGE: (Metric, ValueSource, ValueSource) = (
+    ("container_memory_swap", "gauge", "Container swap usage in bytes."),
+    ("memory.swap.current", "", 1.0),
+    ("memory.stat", "total_swap", 1.0),
+);
+
 /// The metrics that all containers have, each with its source in cgroup v2 and in cgroup v1.
 static COMMON_METRICS: [(Metric, ValueSource, ValueSource); 9] = [
     (
@@ -36,11 +42,7 @@ static COMMON_METRICS: [(Metric, ValueSource, ValueSource); 9] = [
         ("memory.stat", "file_mapped", 1.0),
         ("memory.stat", "total_mapped_file", 1.0),
     ),
-    (
-        ("container_memory_swap", "gauge", "Container swap usage in bytes."),
-        ("memory.swap.current", "", 1.0),
-        ("memory.stat", "total_swap", 1.0),
-    ),
+    SWAP_USAGE,
     (
         ("container_memory_max_usage_bytes", "gauge", "Maximum memory usage recorded in bytes"),
         ("memory.peak", "", 1.0),
@@ -92,6 +94,7 @@ const PROCESSES: Metric = ("container_processes", "gauge", "Number of processes 
 const CPU_QUOTA: Metric = ("container_spec_cpu_quota", "gauge", "CPU quota of the container.");
 const CPU_PERIOD_LENGTH: Metric = ("container_spec_cpu_period", "gauge", "CPU period of the container.");
 const CPU_SHARES: Metric = ("container_spec_cpu_shares", "gauge", "CPU share of the container.");
+const SWAP_LIMIT: Metric = ("container_spec_memory_swap_limit_bytes", "gauge", "Swap limit for the container.");
 const MEMORY_LIMIT: Metric = ("container_spec_memory_limit_bytes", "gauge", "Memory limit for the container.");
 
 /// The disk metrics, each with its key in `io.stat` (cgroup v2), and its file and key in cgroup v1.
@@ -205,15 +208,27 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     }
     samples.extend(cgroups.shares(cgroup).map(|shares| sample(CPU_SHARES, shares as f64)));
     samples.extend(files.disk_samples(Path::new(BLOCK_DEVICES)));
-    samples.extend(
-        PRESSURE_METRICS
-            .iter()
-            .filter_map(|(metric, file, line)| Some(sample(*metric, files.read_stall_seconds(file, line)?))),
-    );
+    samples.extend(cgroups.swap_limit(cgroup).map(|limit| sample(SWAP_LIMIT, limit as f64)));
+    samples.extend(read_pressure(cgroups, cgroup));
     samples
 }
 
-/// Returns the CPU and memory samples for a pod's cgroup. They include the sandbox and containers that have exited.
+/// Returns the samples for a cgroup's pressure stall times.
+pub(super) fn read_pressure(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSample> {
+    let files = CgroupFiles { cgroups, cgroup };
+    let samples = PRESSURE_METRICS.iter().filter_map(|(metric, file, line)| {
+        Some(ContainerSample { metric: *metric, labels: Vec::new(), value: files.read_stall_seconds(file, line)? })
+    });
+    samples.collect()
+}
+
+/// Returns a cgroup's swap usage in bytes.
+pub(super) fn read_swap_usage(cgroups: &Cgroups, cgroup: &str) -> Option<i64> {
+    let (_, v2, v1) = SWAP_USAGE;
+    CgroupFiles { cgroups, cgroup }.read_value(v2, v1).map(|bytes| bytes as i64)
+}
+
+/// Returns the samples for a pod's cgroup. They include the sandbox and containers that have exited.
 pub(super) fn read_pod_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSample> {
     let sample = |metric: Metric, value: i64| ContainerSample { metric, labels: Vec::new(), value: value as f64 };
     let cpu = read_cpu_nanos(cgroups, cgroup).map(|nanos| ContainerSample {
@@ -228,7 +243,8 @@ pub(super) fn read_pod_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerS
         _ => None,
     });
     let shares = cgroups.shares(cgroup).map(|shares| sample(CPU_SHARES, shares));
-    cpu.into_iter().chain(memory).chain(shares).collect()
+    let swap = read_swap_usage(cgroups, cgroup).map(|bytes| sample(SWAP_USAGE.0, bytes));
+    cpu.into_iter().chain(memory).chain(shares).chain(swap).chain(read_pressure(cgroups, cgroup)).collect()
 }
 
 /// Returns a cgroup's total CPU time in nanoseconds.
@@ -320,10 +336,10 @@ fn device_path(devices_dir: &Path, number: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn write_files(files: &[(&str, &str)]) -> tempfile::TempDir {
+    pub(crate) fn write_files(files: &[(&str, &str)]) -> tempfile::TempDir {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in files {
             let path = mount.path().join(file);

@@ -63,6 +63,7 @@ pub(super) mod cadvisor {
     pub(super) const MACHINE_CPUS: Metric = ("machine_cpu_cores", "gauge", "Number of logical CPU cores.");
     pub(super) const MACHINE_MEMORY: Metric =
         ("machine_memory_bytes", "gauge", "Amount of memory installed on the machine.");
+    pub(super) const MACHINE_SWAP: Metric = ("machine_swap_bytes", "gauge", "Size of the machine's swap space.");
     pub(crate) const RSS: Metric = ("container_memory_rss", "gauge", "Size of RSS in bytes.");
     /// The network metrics, with their columns in `/proc/net/dev`.
     pub(super) const NETWORK: [(usize, Metric); 8] = [
@@ -113,7 +114,7 @@ pub(super) struct ContainerSample {
     pub(super) value: f64,
 }
 
-/// The samples from cgroups: those of containers by container ID, and those of pods by sandbox ID.
+/// The samples from cgroups: those of containers by container ID, those of pods by sandbox ID, and the node's at `/`.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
 /// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
@@ -165,6 +166,8 @@ pub(super) fn cadvisor_metrics(
     out.add(cadvisor::WORKING_SET, &node_labels, usage.working_set_bytes as f64, now);
     out.add(cadvisor::MACHINE_CPUS, &[], usage.cpus as f64, None);
     out.add(cadvisor::MACHINE_MEMORY, &[], usage.total_memory_bytes as f64, None);
+    out.add(cadvisor::MACHINE_SWAP, &[], usage.total_swap_bytes as f64, None);
+    add_samples(&mut out, &node_labels, cgroup_samples.get("/"), usage.time);
     let sandboxes_by_id: HashMap<&str, &SandboxUsage> = sandboxes.iter().map(|s| (s.id.as_str(), s)).collect();
     for (container, stats) in &usage.containers {
         let sandbox = sandboxes_by_id.get(container.pod_sandbox_id.as_str());
@@ -231,7 +234,7 @@ fn add_network(out: &mut Exposition, sandbox: &SandboxUsage, now: Timestamp) {
 }
 
 /// Returns the container's name, and the pod's namespace and name.
-fn container_identity(container: &pb::Container) -> [&str; 3] {
+pub(super) fn container_identity(container: &pb::Container) -> [&str; 3] {
     [CONTAINER_NAME, POD_NAMESPACE, POD_NAME]
         .map(|key| container.labels.get(key).map(String::as_str).unwrap_or_default())
 }
@@ -296,6 +299,7 @@ mod tests {
             working_set_bytes: 1000,
             cpus: 4,
             total_memory_bytes: 8192,
+            total_swap_bytes: 512,
             containers: vec![(container, stats)],
             is_partial: false,
         }
@@ -384,6 +388,7 @@ resource_scrape_error 0
             format!("container_threads{{{pod}}} 2 1624396278302"),
             "machine_cpu_cores 4".to_owned(),
             "machine_memory_bytes 8192".to_owned(),
+            "machine_swap_bytes 512".to_owned(),
         ];
         assert_eq!(samples, expected);
     }

@@ -46,6 +46,12 @@ impl SandboxUsage {
     }
 }
 
+/// Returns the cgroup of a container, if its sandbox is running.
+pub(super) fn find_container_cgroup(sandboxes: &[SandboxUsage], container: &pb::Container) -> Option<String> {
+    let sandbox = sandboxes.iter().find(|s| s.id == container.pod_sandbox_id && !s.cgroup.is_empty())?;
+    Some(sandbox.container_cgroup(&container.id))
+}
+
 /// Parses the content of `/proc/net/dev`. Returns the name and the counters of each interface that cAdvisor reports.
 pub(super) fn parse_interfaces(net_dev: &str) -> Vec<(&str, Vec<u64>)> {
     let lines = net_dev.lines().filter_map(|line| line.trim_start().split_once(':'));

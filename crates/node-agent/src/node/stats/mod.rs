@@ -3,17 +3,20 @@
 //! CPU usage is reported as a rate, which needs two samples. The last sample for each container is kept, and a new rate
 //! is computed once that sample is old enough. For a new container, the rate is the average over its whole lifetime.
 
+mod cgroup_details;
 mod containers;
 mod filesystems;
+mod psi;
 mod storage;
 mod summary;
+mod swap;
 
 use super::capacity::FsStats;
-use super::cgroup_stats::{read_cgroup, read_pod_cgroup};
+use super::cgroup_stats::{read_cgroup, read_pod_cgroup, read_pressure};
 use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
-use super::sandboxes::{SandboxUsage, read_sandboxes};
+use super::sandboxes::{SandboxUsage, find_container_cgroup, read_sandboxes};
 use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -75,6 +78,8 @@ pub struct NodeUsage {
     pub cpus: usize,
     /// The machine's memory in bytes.
     pub total_memory_bytes: i64,
+    /// The size of the machine's swap space in bytes.
+    pub total_swap_bytes: i64,
     /// The running containers, the oldest first.
     pub containers: Vec<(pb::Container, pb::ContainerStats)>,
     /// True if some statistics are missing because a call to the runtime failed.
@@ -194,25 +199,38 @@ impl StatsProvider {
 
     /// Returns the response body for `/metrics/resource`.
     pub async fn resource_metrics(&self) -> String {
-        let usage = self.usage().await;
-        let usage = usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers"));
-        exposition::resource_metrics(usage.ok().as_ref())
+        let memory = MemInfo::read();
+        let sandboxes = async { if memory.swap > 0 { read_sandboxes(&*self.runtime).await } else { Ok(Vec::new()) } };
+        let Some((usage, sandboxes)) = self.usage_with_sandboxes(sandboxes).await else {
+            return exposition::resource_metrics(None);
+        };
+        let (text, cgroups) = (exposition::resource_metrics(Some(&usage)), self.cgroups.clone());
+        // If the task panicked, the panic has already been logged.
+        let swap_metrics = run_blocking(move || swap::metrics(&usage, memory, &sandboxes, &cgroups)).await;
+        text + swap_metrics.unwrap_or_default().as_str()
     }
 
     /// Returns the response body for `/metrics/cadvisor`.
     pub async fn cadvisor_metrics(&self) -> String {
-        let (usage, sandboxes) = tokio::join!(self.usage(), read_sandboxes(&*self.runtime));
-        let usage = usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers"));
-        let sandboxes = sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes"));
-        let usage = usage.ok().map(|mut node| {
-            node.is_partial |= sandboxes.is_err();
-            (node, sandboxes.unwrap_or_default())
-        });
+        let usage = self.usage_with_sandboxes(read_sandboxes(&*self.runtime)).await;
         let cgroups = match &usage {
             Some((node, sandboxes)) => read_cgroups(node, sandboxes).await,
             None => CgroupSamples::new(),
         };
         exposition::cadvisor_metrics(usage.as_ref(), &cgroups)
+    }
+
+    /// Reads the usage while waiting for `sandboxes`, and logs any errors.
+    async fn usage_with_sandboxes(
+        &self,
+        sandboxes: impl Future<Output = Result<Vec<SandboxUsage>>>,
+    ) -> Option<(NodeUsage, Vec<SandboxUsage>)> {
+        let (usage, sandboxes) = tokio::join!(self.usage(), sandboxes);
+        let sandboxes = sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes"));
+        let mut usage =
+            usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers")).ok()?;
+        usage.is_partial |= sandboxes.is_err();
+        Some((usage, sandboxes.unwrap_or_default()))
     }
 
     async fn usage(&self) -> Result<NodeUsage> {
@@ -226,6 +244,7 @@ impl StatsProvider {
             working_set_bytes: memory.total - memory.available,
             cpus: cpus.map_or(1, std::num::NonZero::get),
             total_memory_bytes: memory.total,
+            total_swap_bytes: memory.swap,
             containers,
             is_partial,
         })
@@ -338,19 +357,20 @@ fn writable_layer_stats(stats: &pb::ContainerStats, now: Timestamp) -> Value {
     json!({ "time": time::rfc3339(now), "usedBytes": bytes, "inodesUsed": inodes })
 }
 
-/// Reads the metric samples from the cgroup of each container and each pod.
+/// Reads the metric samples from the cgroup of each container and each pod, and from the root cgroup.
 async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSamples {
-    let paths = node.containers.iter().filter_map(|(container, _)| {
-        let sandbox = sandboxes.iter().find(|s| s.id == container.pod_sandbox_id && !s.cgroup.is_empty())?;
-        Some((container.id.clone(), sandbox.container_cgroup(&container.id)))
-    });
+    let paths = node
+        .containers
+        .iter()
+        .filter_map(|(container, _)| Some((container.id.clone(), find_container_cgroup(sandboxes, container)?)));
     let paths: Vec<(String, String)> = paths.collect();
     let pods = sandboxes.iter().filter(|s| !s.pod_cgroup().is_empty());
     let pods: Vec<(String, String)> = pods.map(|s| (s.id.clone(), s.pod_cgroup().to_owned())).collect();
     let task = tokio::task::spawn_blocking(move || {
         let cgroups = Cgroups::new("/");
         let pod_samples = pods.into_iter().map(|(id, path)| (id, read_pod_cgroup(&cgroups, &path)));
-        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).chain(pod_samples).collect()
+        let parents = pod_samples.chain([("/".to_owned(), read_pressure(&cgroups, "/"))]);
+        paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).chain(parents).collect()
     });
     // If the task panicked, the panic has already been logged.
     task.await.unwrap_or_default()
@@ -404,16 +424,17 @@ fn cpu_time(stat: &str) -> (u64, u64) {
 
 /// The machine's memory in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct MemInfo {
+pub(crate) struct MemInfo {
     pub(super) total: i64,
     pub(super) free: i64,
     pub(super) available: i64,
     /// The size of the swap space.
-    pub(super) swap: i64,
+    pub(crate) swap: i64,
+    swap_free: i64,
 }
 
 impl MemInfo {
-    pub(super) fn read() -> Self {
+    pub(crate) fn read() -> Self {
         Self::parse(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default())
     }
     fn parse(meminfo: &str) -> Self {
@@ -421,9 +442,9 @@ impl MemInfo {
             let line = meminfo.lines().find_map(|l| l.strip_prefix(name));
             line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
         };
-        let [total, free, available, swap] =
-            ["MemTotal:", "MemFree:", "MemAvailable:", "SwapTotal:"].map(|n| kib(n) * 1024);
-        Self { total, free, available, swap }
+        let [total, free, available, swap, swap_free] =
+            ["MemTotal:", "MemFree:", "MemAvailable:", "SwapTotal:", "SwapFree:"].map(|n| kib(n) * 1024);
+        Self { total, free, available, swap, swap_free }
     }
 }
 
@@ -455,8 +476,9 @@ mod tests {
         let stat =
             "cpu  100 0 100 700 100 0 0 0 0 0\ncpu0 50 0 50 350 50 0 0 0 0 0\ncpu1 50 0 50 350 50 0 0 0 0 0\nintr 1\n";
         assert_eq!(cpu_time(stat), (2_000_000_000, 5_000_000_000));
-        let memory = MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\nSwapTotal: 8 kB\n");
-        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048, swap: 8192 });
+        let memory =
+            MemInfo::parse("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\nSwapTotal: 8 kB\nSwapFree: 1 kB\n");
+        assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048, swap: 8192, swap_free: 1024 });
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
+use super::cgroup_details::with_swap_and_pressure;
 use super::storage::PodStorage;
 use super::{NODE_KEY, SCRAPE_TIMEOUT, Scope, StatsProvider, fs_stats, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
@@ -90,7 +91,8 @@ impl StatsProvider {
         for (entry, pod_storage) in items(&mut summary["pods"]).zip(&storage) {
             pod_storage.add_to_entry(entry, &measurements);
         }
-        Ok(summary)
+        let cgroups = self.cgroups.clone();
+        run_blocking(move || with_swap_and_pressure(summary, &running.containers, &sandboxes, &cgroups, now)).await
     }
 
     /// Returns the statistics of the image file system, or `None` if they cannot be read in time. If the agent cannot
@@ -146,7 +148,7 @@ impl StatsProvider {
     }
 }
 
-fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
+pub(super) fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
     list.as_array_mut().into_iter().flatten()
 }
 
@@ -161,11 +163,17 @@ fn read_system_containers(cgroups: &Cgroups) -> Vec<SystemContainer> {
             memory: read_memory(cgroups, memory_cgroup),
         })
     };
+    system_cgroups(cgroups).into_iter().filter_map(|(name, cpu, memory)| read(name, &cpu, &memory)).collect()
+}
+
+/// Returns the name of each system container, with its cgroups for CPU and for memory.
+pub(super) fn system_cgroups(cgroups: &Cgroups) -> Vec<(&'static str, String, String)> {
     let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let agent = controller_cgroup(&own_cgroups, "cpuacct").zip(controller_cgroup(&own_cgroups, "memory"));
     // Guaranteed pods are directly below the cgroup of all pods.
     let pods = cgroups.qos_cgroup(QosClass::Guaranteed);
-    agent.and_then(|(cpu, memory)| read("kubelet", cpu, memory)).into_iter().chain(read("pods", &pods, &pods)).collect()
+    let agent = agent.map(|(cpu, memory)| ("kubelet", cpu.to_owned(), memory.to_owned()));
+    agent.into_iter().chain([("pods", pods.clone(), pods)]).collect()
 }
 
 /// Searches the content of `/proc/PID/cgroup` for the path in a cgroup v1 controller's hierarchy, or else for the
