@@ -15,6 +15,7 @@ mod external;
 mod file;
 pub mod k3s;
 mod k3s_keys;
+mod kubelet_settings;
 mod list_values;
 pub mod lists;
 pub mod local_server;
@@ -44,6 +45,7 @@ use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
 use kybern_node_agent::addons::AddonSettings;
 use kybern_node_agent::config::KUBELET_DIR;
+use kybern_node_agent::kubelet_settings::KubeletSettings;
 use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
 use kybern_raftstore::node::ElectionTiming;
 use kybern_support::defaults;
@@ -88,6 +90,8 @@ pub struct ServerConfig {
     pub cluster_cidr: ClusterCidrs,
     /// Range of Service addresses.
     pub service_cidr: ClusterCidrs,
+    /// The first and the last node port.
+    pub node_ports: (u16, u16),
     /// Path of the administrator's kubeconfig.
     pub kubeconfig: PathBuf,
     /// File mode of the kubeconfig. If `None`, an existing file keeps its mode, and a new file gets mode 600.
@@ -162,6 +166,12 @@ pub struct AgentConfig {
     pub static_pod_path: PathBuf,
     /// Resources reserved for the system, as pairs of resource name and quantity.
     pub system_reserved: Vec<(String, String)>,
+    /// Further reserved resources, which are added to `system_reserved`.
+    pub kube_reserved: Vec<(String, String)>,
+    /// Maximum number of pods.
+    pub max_pods: u32,
+    /// Settings for swap, restarts, logs, image ages and shutdown.
+    pub kubelet: KubeletSettings,
     /// Maximum number of processes and threads in each pod.
     pub pod_max_pids: Option<u32>,
     /// Policies of the CPU, memory and topology managers.
@@ -243,6 +253,7 @@ impl ServerConfig {
             vip: validate_vip(args.vip, address)?,
             cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
             service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
+            node_ports: parse_node_ports(args.service_node_port_range.as_deref().unwrap_or(defaults::NODE_PORTS))?,
             kubeconfig: args.write_kubeconfig.unwrap_or_else(|| kybern_support::kubeconfig::DEFAULT_PATH.into()),
             kubeconfig_mode: args.write_kubeconfig_mode.map(parse_file_mode).transpose()?,
             scheduler: read_scheduler_settings(args.kube_scheduler_config)?,
@@ -302,6 +313,7 @@ impl AgentConfig {
         let warnings = unused::agent_warnings(&args, &file, &config_path)?;
         let (addons, addon_warnings) = addons::resolve(&args)?;
         let resource_managers = resource_managers::resolve(&args)?;
+        let kubelet = kubelet_settings::resolve(&args)?;
         let image_verification =
             (args.image_pull_credentials_verification_policy, args.preloaded_images_verification_allowlist);
         let server = server_url(args.server, needs_server)?;
@@ -320,6 +332,9 @@ impl AgentConfig {
             unsafe_sysctls: args.allowed_unsafe_sysctls,
             static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
+            kube_reserved: parse_pairs("kube-reserved", "resource=quantity", &args.kube_reserved)?,
+            max_pods: args.max_pods.unwrap_or(defaults::MAX_PODS),
+            kubelet,
             pod_max_pids: args.pod_max_pids.filter(|limit| *limit > 0),
             resource_managers,
             eviction_hard: args.eviction_hard,
@@ -394,6 +409,16 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
         pair.with_context(|| format!("--{flag} {text}: must be {expected_format}"))
     };
     values.iter().map(parse).collect()
+}
+
+/// Parses the value of `--service-node-port-range`.
+///
+/// # Errors
+/// Fails unless the text is `FIRST-LAST`, with at least one port.
+pub fn parse_node_ports(text: &str) -> Result<(u16, u16)> {
+    let range = text.split_once('-').and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()));
+    let range = range.filter(|(first, last)| 0 < *first && first <= last);
+    range.with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))
 }
 
 /// Parses a file mode such as `600` or `0640`. The mode must allow the owner to read the file.

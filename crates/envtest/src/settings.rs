@@ -3,7 +3,7 @@
 use crate::credentials::Credentials;
 use crate::features;
 use crate::flags::Flags;
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use kybern_admission::{Chain, ChainOptions};
 use kybern_apiserver::Config;
 use kybern_rbac::UnionAuthorizer;
@@ -75,8 +75,7 @@ impl Settings {
             None => SERVICE_CIDR.parse().map_err(anyhow::Error::msg)?,
         };
         if let Some(text) = flags.take::<String>("service-node-port-range")? {
-            config.ranges.node_ports = parse_port_range(&text)
-                .with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))?;
+            config.ranges.node_ports = kybern_config::parse_node_ports(&text)?;
         }
         if flags.take("allow-privileged")? != Some(true) {
             flags.report_unsupported("allow-privileged", "--allow-privileged=false".into());
@@ -87,12 +86,6 @@ impl Settings {
         flags.finish()?;
         Ok(Self { listen_address: SocketAddr::new(ip, port), config, credentials, authorizer, admission })
     }
-}
-
-fn parse_port_range(text: &str) -> Option<(u16, u16)> {
-    let (first, last) = text.split_once('-')?;
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-    (0 < first && first <= last).then_some((first, last))
 }
 
 fn authorizer(flags: &mut Flags) -> UnionAuthorizer {

@@ -118,6 +118,7 @@ impl RuntimeClient {
             image: &self.image,
             node_resources: NodeResources {
                 memory: 0,
+                swap: 0,
                 huge_page_sizes: &[],
                 memory_control: self.cgroups.memory_control(&cgroup),
             },

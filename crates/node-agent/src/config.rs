@@ -3,6 +3,7 @@
 use crate::cgroup::CgroupDriver;
 use crate::defaults;
 use crate::error::{Error, Result};
+use crate::kubelet_settings::KubeletSettings;
 use crate::node::pressure::Thresholds;
 use crate::resource_managers::settings::ResourceManagerSettings;
 use kybern_api::meta::quantity::Quantity;
@@ -62,6 +63,8 @@ pub struct Config {
     pub max_pods: u32,
     /// The maximum number of processes and threads in each pod. None means unlimited.
     pub pod_max_pids: Option<u32>,
+    /// The settings for swap, restarts, logs, image ages and shutdown.
+    pub kubelet: KubeletSettings,
     /// The addresses of the cluster's DNS service.
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's DNS domain.
@@ -124,8 +127,9 @@ impl Config {
             runtime_endpoint: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
-            max_pods: 110,
+            max_pods: defaults::MAX_PODS,
             pod_max_pids: None,
+            kubelet: KubeletSettings::default(),
             cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
             cluster_domain: "cluster.local".into(),
             upstream_dns: None,

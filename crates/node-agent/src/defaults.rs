@@ -1,5 +1,7 @@
 //! The defaults of the agent's flags that this crate needs too. The command line uses the same constants.
 
+use jiff::SignedDuration;
+pub use kybern_node_images::gc::IMAGE_MINIMUM_GC_AGE;
 pub use kybern_node_images::pull_records::IMAGE_VERIFICATION_POLICY;
 
 /// The default of `--cgroup-root`.
@@ -29,3 +31,17 @@ pub const IMAGE_GC_LOW: u8 = 80;
 /// The default of `--eviction-hard`, as in the kubelet.
 pub const EVICTION_HARD: [&str; 4] =
     ["memory.available<100Mi", "nodefs.available<10%", "nodefs.inodesFree<5%", "imagefs.available<15%"];
+/// The default of `--max-pods`.
+pub const MAX_PODS: u32 = 110;
+/// The default of `--swap-behavior`.
+pub const SWAP_BEHAVIOR: &str = "NoSwap";
+/// The default of `--max-container-restart-period`, and its highest value.
+pub const MAX_RESTART_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
+/// The default of `--container-log-max-size`, in MiB.
+pub const CONTAINER_LOG_MEBIBYTES: u64 = 10;
+/// The default of `--container-log-max-files`.
+pub const CONTAINER_LOG_FILES: usize = 5;
+/// The default of `--shutdown-grace-period`.
+pub const SHUTDOWN_PERIOD: SignedDuration = SignedDuration::from_secs(30);
+/// The default of `--shutdown-grace-period-critical-pods`.
+pub const SHUTDOWN_PERIOD_CRITICAL: SignedDuration = SignedDuration::from_secs(10);

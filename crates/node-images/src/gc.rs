@@ -1,5 +1,6 @@
 //! Image garbage collection: selects unused images for removal, least recently used first, until enough space is free.
 
+use super::pull_records::PullRecords;
 use super::reference;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -8,9 +9,24 @@ use kybern_node_support::fs_stats::FsStats;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An image is kept for at least this long after it is first seen, so that it is not removed between its pull and its
-/// first use.
-pub const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
+/// The default of `--image-minimum-gc-age`.
+pub const IMAGE_MINIMUM_GC_AGE: SignedDuration = SignedDuration::from_secs(120);
+
+/// The limits on the age of unused images.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ImageAges {
+    /// An image is kept for at least this long after it is first seen, so that it is not removed between its pull and
+    /// its first use.
+    pub min: SignedDuration,
+    /// An image that has been unused for longer is removed even if the disk has room. Greater than `min`.
+    pub max: Option<SignedDuration>,
+}
+
+impl Default for ImageAges {
+    fn default() -> Self {
+        Self { min: IMAGE_MINIMUM_GC_AGE, max: None }
+    }
+}
 
 /// When an image was first seen and when it was last in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,13 +96,14 @@ pub fn select_images<'a>(
     in_use: &BTreeSet<String>,
     usage_times: &ImageUsageTimes,
     needed_bytes: i64,
+    min_age: SignedDuration,
     now: Timestamp,
 ) -> Vec<&'a pb::Image> {
     let times = |image: &pb::Image| usage_times.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
     let mut unused: Vec<&pb::Image> = images
         .iter()
         .filter(|i| !is_pinned(i) && !is_imported(i) && !is_in_use(in_use, i))
-        .filter(|i| now.duration_since(times(i).first_seen) >= MIN_AGE)
+        .filter(|i| now.duration_since(times(i).first_seen) >= min_age)
         .collect();
     unused.sort_by_key(|i| (times(i).last_used, i.id.clone()));
     let mut freed_bytes = 0i64;
@@ -98,6 +115,21 @@ pub fn select_images<'a>(
             needs_more
         })
         .collect()
+}
+
+/// Returns the images that have been unused for longer than `max_age`. No space is needed, so an image is selected only
+/// if it is known to come from a registry.
+pub fn expired_images<'a>(
+    images: &'a [pb::Image],
+    usage_times: &ImageUsageTimes,
+    pull_records: &PullRecords,
+    max_age: SignedDuration,
+    now: Timestamp,
+) -> Vec<&'a pb::Image> {
+    let is_expired =
+        |id: &str| usage_times.0.get(id).is_some_and(|times| now.duration_since(times.last_used) > max_age);
+    let expired = images.iter().filter(|image| is_expired(&image.id));
+    expired.filter(|image| !is_pinned(image) && !is_imported(image) && pull_records.was_pulled(&image.id)).collect()
 }
 
 /// Returns all unused images, for `kybern image prune`.
@@ -132,6 +164,7 @@ pub fn pod_images(pod: &Pod) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pull_records::{ImageAccess, VerificationPolicy};
 
     fn image(id: &str, size: u64) -> pb::Image {
         let (repo_tags, repo_digests) = (vec![format!("r.x/{id}:1")], vec![format!("r.x/{id}@sha256:{id}")]);
@@ -150,7 +183,7 @@ mod tests {
         usage_times.update(&images[..3], &in_use, at(100));
         usage_times.update(&images, &in_use, at(500));
         let selected_ids = |needed| {
-            select_images(&images, &in_use, &usage_times, needed, at(501))
+            select_images(&images, &in_use, &usage_times, needed, IMAGE_MINIMUM_GC_AGE, at(501))
                 .iter()
                 .map(|i| i.id.as_str())
                 .collect::<Vec<_>>()
@@ -159,7 +192,7 @@ mod tests {
         assert_eq!(selected_ids(11), ["older", "old"]);
         assert_eq!(selected_ids(1000), ["older", "old"], "images in use and new images stay");
         assert!(selected_ids(0).is_empty());
-        let unused = select_images(&images, &BTreeSet::new(), &usage_times, 1000, at(501));
+        let unused = select_images(&images, &BTreeSet::new(), &usage_times, 1000, IMAGE_MINIMUM_GC_AGE, at(501));
         assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age starts when first seen");
     }
 
@@ -177,8 +210,10 @@ mod tests {
         let images = [image("volume", 10), image("tagged", 10), image("init", 10), image("other", 10), with_digest];
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));
-        let chosen: Vec<_> =
-            select_images(&images, &in_use, &usage_times, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+        let chosen: Vec<_> = select_images(&images, &in_use, &usage_times, 99, IMAGE_MINIMUM_GC_AGE, at(999))
+            .iter()
+            .map(|i| i.id.as_str())
+            .collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -191,8 +226,10 @@ mod tests {
         let images = [image("archive", 10), image("other", 10)];
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));
-        let chosen: Vec<_> =
-            select_images(&images, &in_use, &usage_times, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+        let chosen: Vec<_> = select_images(&images, &in_use, &usage_times, 99, IMAGE_MINIMUM_GC_AGE, at(999))
+            .iter()
+            .map(|i| i.id.as_str())
+            .collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -204,7 +241,7 @@ mod tests {
         images[3].repo_tags.push("r.x:5000/imported/too:1".into());
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));
-        let chosen = select_images(&images, &BTreeSet::new(), &usage_times, i64::MAX, at(999));
+        let chosen = select_images(&images, &BTreeSet::new(), &usage_times, i64::MAX, IMAGE_MINIMUM_GC_AGE, at(999));
         assert_eq!(chosen.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["pulled", "replaced"]);
     }
 
@@ -222,6 +259,25 @@ mod tests {
         let images = [pause, pb::Image { pinned: true, ..image("pinned", 1) }];
         let mut usage_times = ImageUsageTimes::default();
         usage_times.update(&images, &BTreeSet::new(), at(0));
-        assert!(select_images(&images, &BTreeSet::new(), &usage_times, 99, at(9999)).is_empty());
+        assert!(select_images(&images, &BTreeSet::new(), &usage_times, 99, IMAGE_MINIMUM_GC_AGE, at(9999)).is_empty());
+    }
+
+    #[test]
+    fn only_pulled_images_expire() {
+        let mut images = ["preloaded", "pulled", "used", "tagged", "pinned"].map(|id| image(id, 10));
+        images[3].repo_tags.push("r.x/local:1".into());
+        images[4].pinned = true;
+        let dir = tempfile::tempdir().unwrap();
+        let records = PullRecords::new(dir.path(), VerificationPolicy::default());
+        for image in &images[1..] {
+            records.finish_pull(&image.repo_tags[0], &image.id, ImageAccess::all_pods(), at(0));
+        }
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images, &BTreeSet::new(), at(0));
+        usage_times.update(&images, &BTreeSet::from(["used".to_owned()]), at(500));
+        for (now, expected) in [(600, vec![]), (601, vec!["pulled"]), (1101, vec!["pulled", "used"])] {
+            let expired = expired_images(&images, &usage_times, &records, SignedDuration::from_secs(600), at(now));
+            assert_eq!(expired.iter().map(|image| image.id.as_str()).collect::<Vec<_>>(), expected);
+        }
     }
 }

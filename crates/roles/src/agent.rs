@@ -24,6 +24,7 @@ use kybern_support::telemetry::LogLevel;
 use kybern_upgrade::HostUpgrader;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -144,8 +145,9 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     config.registries_file.clone_from(&settings.registries_file);
     config.addons.clone_from(&settings.addons);
     config.static_pod_path.clone_from(&settings.static_pod_path);
-    config.system_reserved =
-        settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;
+    config.system_reserved = reserved_resources(settings)?;
+    config.max_pods = settings.max_pods;
+    config.kubelet.clone_from(&settings.kubelet);
     config.resource_managers = settings.resource_managers.clone();
     if let Some(cpus) = &config.resource_managers.reserved_cpus {
         let millicores = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
@@ -192,11 +194,24 @@ fn parse_cgroup_driver(settings: &AgentConfig) -> Result<Option<CgroupDriver>> {
     }
 }
 
-fn parse_reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> {
-    if !["cpu", "memory", "ephemeral-storage", "pid"].contains(&resource) {
-        bail!("--system-reserved {resource}: must be cpu, memory, ephemeral-storage or pid");
+/// Returns the sum of `--system-reserved` and `--kube-reserved`.
+fn reserved_resources(settings: &AgentConfig) -> Result<BTreeMap<String, Quantity>> {
+    let parse = |flag: &str, pairs: &[(String, String)]| -> Result<BTreeMap<String, Quantity>> {
+        pairs.iter().map(|(resource, quantity)| parse_reserved(flag, resource, quantity)).collect()
+    };
+    let mut total = parse("system-reserved", &settings.system_reserved)?;
+    for (resource, amount) in parse("kube-reserved", &settings.kube_reserved)? {
+        let sum = total.get(&resource).map_or(amount, |system| *system + amount);
+        total.insert(resource, sum);
     }
-    let parsed = quantity.parse().map_err(|e| anyhow::anyhow!("--system-reserved {resource}={quantity}: {e}"))?;
+    Ok(total)
+}
+
+fn parse_reserved(flag: &str, resource: &str, quantity: &str) -> Result<(String, Quantity)> {
+    if !["cpu", "memory", "ephemeral-storage", "pid"].contains(&resource) {
+        bail!("--{flag} {resource}: must be cpu, memory, ephemeral-storage or pid");
+    }
+    let parsed = quantity.parse().map_err(|e| anyhow::anyhow!("--{flag} {resource}={quantity}: {e}"))?;
     Ok((resource.to_owned(), parsed))
 }
 

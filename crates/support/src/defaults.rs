@@ -27,6 +27,8 @@ pub const ELECTION_TIMEOUT: &str = "750ms";
 pub const CLUSTER_CIDR: &str = "10.42.0.0/16";
 /// The default of `--service-cidr`.
 pub const SERVICE_CIDR: &str = "10.43.0.0/16";
+/// The default of `--service-node-port-range`.
+pub const NODE_PORTS: &str = "30000-32767";
 /// The default of `--authentication-token-webhook-cache-ttl`.
 pub const TOKEN_CACHE_TTL: &str = "2m";
 /// The default of `--audit-log-path`, relative to the data directory.

@@ -113,6 +113,45 @@ pub struct AgentArgs {
     /// Resources reserved for the system, such as cpu=500m,memory=1Gi
     #[arg(long, value_delimiter = ',')]
     pub system_reserved: Vec<String>,
+    /// Resources reserved for Kybern and the container runtime; they are added to --system-reserved
+    #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
+    pub kube_reserved: Vec<String>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Maximum number of pods on this node", defaults::MAX_PODS))]
+    pub max_pods: Option<u32>,
+    #[arg(long, value_name = "BEHAVIOR")]
+    #[arg(help = defaults::help("NoSwap, or LimitedSwap to let Burstable pods use swap", defaults::SWAP_BEHAVIOR))]
+    pub swap_behavior: Option<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Longest delay before a crashed container is restarted, from 1s to 5m",
+        format!("{:#}", defaults::MAX_RESTART_BACKOFF)
+    ))]
+    pub max_container_restart_period: Option<String>,
+    #[arg(long, value_name = "SIZE")]
+    #[arg(help = defaults::help(
+        "Size at which a container's log is rotated",
+        format!("{}Mi", defaults::CONTAINER_LOG_MEBIBYTES)
+    ))]
+    pub container_log_max_size: Option<String>,
+    #[arg(long, value_name = "NUMBER")]
+    #[arg(help = defaults::help("Number of log files to keep for each container", defaults::CONTAINER_LOG_FILES))]
+    pub container_log_max_files: Option<u16>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Time for all pods to terminate when the machine shuts down; 0s turns graceful shutdown off",
+        format!("{:#}", defaults::SHUTDOWN_PERIOD)
+    ))]
+    pub shutdown_grace_period: Option<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Part of --shutdown-grace-period that is reserved for critical pods; 0s if only that flag is set",
+        format!("{:#}", defaults::SHUTDOWN_PERIOD_CRITICAL)
+    ))]
+    pub shutdown_grace_period_critical_pods: Option<String>,
+    /// Stages of a shutdown as PRIORITY=DURATION, such as 0=30s,1000=2m; replaces --shutdown-grace-period
+    #[arg(long, value_delimiter = ',', value_name = "STAGES")]
+    pub shutdown_grace_period_by_pod_priority: Vec<String>,
     /// Maximum number of processes and threads in each pod; without it, or with 0, there is no limit
     #[arg(long)]
     pub pod_max_pids: Option<u32>,
@@ -165,6 +204,16 @@ pub struct AgentArgs {
     #[arg(long)]
     #[arg(help = defaults::help("Disk usage in percent at which the removal of images stops", defaults::IMAGE_GC_LOW))]
     pub image_gc_low_threshold: Option<u8>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Time for which a new image is kept even if the disk is full",
+        format!("{:#}", defaults::IMAGE_MINIMUM_GC_AGE)
+    ))]
+    pub image_minimum_gc_age: Option<String>,
+    /// Remove pulled images that have been unused for this long, such as 168h; without it, or with 0s, they stay until
+    /// the disk fills up
+    #[arg(long, value_name = "DURATION")]
+    pub image_maximum_gc_age: Option<String>,
     #[arg(long, value_name = "POLICY")]
     #[arg(help = defaults::help(
         "When a pod needs pull credentials for an image that is already on the node: NeverVerify, \

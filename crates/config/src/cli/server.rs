@@ -129,6 +129,9 @@ pub struct ServerArgs {
     #[arg(long, value_name = "NETWORK")]
     #[arg(help = defaults::help("Range of Service addresses, or an IPv4,IPv6 pair of ranges", defaults::SERVICE_CIDR))]
     pub service_cidr: Option<String>,
+    #[arg(long, value_name = "FIRST-LAST")]
+    #[arg(help = defaults::help("Range of node ports. Use the same value on every server", defaults::NODE_PORTS))]
+    pub service_node_port_range: Option<String>,
     #[arg(long, short = 'o', value_name = "FILE")]
     #[arg(help = defaults::help("File for the administrator's kubeconfig", kubeconfig::DEFAULT_PATH))]
     pub write_kubeconfig: Option<PathBuf>,

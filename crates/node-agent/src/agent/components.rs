@@ -128,6 +128,9 @@ impl Agent {
         let capacity = Capacity::detect(&self.config.data_dir);
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = Cgroups::new(&self.config.cgroup_root).with_driver(components.cgroup_driver);
+        if self.config.kubelet.limited_swap && !cgroups.is_version_2() {
+            tracing::warn!("--swap-behavior LimitedSwap has no effect: it needs cgroup v2");
+        }
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);
         let (resources, plugin_handlers) = self.start_resource_managers(&mut components, commands.clone(), tasks);
         let node = NodeState {
@@ -244,6 +247,7 @@ impl Agent {
         };
         let pods = components.node_pods.clone();
         let shutdown = ShutdownManager {
+            periods: self.config.kubelet.shutdown.clone(),
             pods: pods.clone(),
             commands: commands.clone(),
             volumes: components.csi.clone(),
@@ -264,6 +268,7 @@ impl Agent {
             commands,
             thresholds: self.config.eviction_thresholds.clone(),
             image_gc_thresholds: self.config.image_gc_thresholds,
+            settings: self.config.kubelet.clone(),
             pull_records: components.pull_records.clone(),
             pressures,
         };

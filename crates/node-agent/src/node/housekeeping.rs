@@ -10,6 +10,7 @@ use super::stats::{MemInfo, StatsProvider};
 use crate::cgroup::{self, Cgroups, Limits, QosClass};
 use crate::config::Paths;
 use crate::error::Result;
+use crate::kubelet_settings::KubeletSettings;
 use crate::pods::admitted_pods::PodRequests;
 use crate::pods::evict::{self, DiskUsage};
 use crate::pods::status::Termination;
@@ -67,6 +68,8 @@ pub struct Housekeeper {
     /// Image garbage collection starts when disk usage exceeds the first percentage, and frees space until usage drops
     /// to the second.
     pub image_gc_thresholds: (u8, u8),
+    /// The limits on logs and on the age of images.
+    pub settings: KubeletSettings,
     /// Records which credentials were used to pull each image on the node.
     pub pull_records: Arc<PullRecords>,
     /// Publishes the node's current pressure conditions.
@@ -101,7 +104,10 @@ impl Housekeeper {
         let now = self.clock.now();
         containerd::truncate_log(&self.paths);
         let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
-        log_failure("rotate container logs", log_rotation::rotate_logs(&*self.runtime, &self.paths, &timestamp).await);
+        log_failure(
+            "rotate container logs",
+            log_rotation::rotate_logs(&*self.runtime, &self.paths, self.settings.log_limits, &timestamp).await,
+        );
         log_failure("link container logs", log_collection::update_links(&*self.runtime, &self.paths).await);
         self.set_cgroup_limits(state).await;
         let under_pressure = false;
@@ -163,7 +169,7 @@ impl Housekeeper {
         observations.iter().flat_map(|signals| pressure::thresholds_met(signals, &self.thresholds)).collect()
     }
 
-    /// Removes unused images if the disk is filling up, or all unused images if `under_pressure` is true.
+    /// Removes unused images if they have expired or the disk is filling up, or all of them if `under_pressure` is true.
     async fn remove_unused_images(&self, state: &mut HousekeepingState, under_pressure: bool) -> Result<()> {
         let now = self.clock.now();
         let (images, mut in_use) = (self.runtime.images().await?, gc::images_in_use(&*self.runtime).await?);
@@ -175,7 +181,12 @@ impl Housekeeper {
         state.usage_times.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
         let needed_bytes = if under_pressure { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
-        for image in gc::select_images(&images, &in_use, &state.usage_times, needed_bytes, now) {
+        let ages = self.settings.image_ages;
+        let mut selected = gc::select_images(&images, &in_use, &state.usage_times, needed_bytes, ages.min, now);
+        if let Some(max_age) = ages.max.filter(|_| selected.is_empty()) {
+            selected = gc::expired_images(&images, &state.usage_times, &self.pull_records, max_age, now);
+        }
+        for image in selected {
             tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
             match self.runtime.remove_image(&image.id).await {
                 Err(e) if e.is_unavailable() => return Err(e),
@@ -548,6 +559,7 @@ mod tests {
             commands: mpsc::channel(1).0,
             thresholds: Thresholds::parse(&[threshold.into()]).unwrap(),
             image_gc_thresholds: (85, 80),
+            settings: KubeletSettings::default(),
             pull_records: Arc::new(PullRecords::new(&dir.path().join("pulls"), VerificationPolicy::default())),
             pressures: watch::Sender::default(),
         }

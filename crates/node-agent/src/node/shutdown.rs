@@ -1,17 +1,17 @@
 //! Graceful node shutdown. On a power failure (SIGPWR) or a shutdown announced by logind, the node stops admitting pods
-//! and terminates its running pods, critical pods last. logind delays the shutdown until that is done. CSI drivers are
+//! and terminates its pods, lowest priority first. logind delays the shutdown until that is done. CSI drivers are
 //! critical pods, so other pods' volumes are unmounted before the drivers exit.
 
 use super::logind;
-use crate::dbus;
 use crate::pods::Command;
 use crate::pods::spec::{SYSTEM_CRITICAL_PRIORITY, static_uid};
 use crate::pods::status::Termination;
 use crate::volumes::csi::CsiVolumes;
+use crate::{dbus, defaults};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::informer::Informer;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,17 +22,53 @@ use tokio_util::sync::CancellationToken;
 
 /// The traditional signal for a power failure.
 const SIGPWR: i32 = 30;
-/// The grace periods for ordinary pods and for critical pods. Critical pods are terminated after the ordinary ones.
-pub(crate) const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
-pub(crate) const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
 /// The extra time after a grace period for the agent to notice and report that containers were killed.
 const REPORT_MARGIN: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to the system bus.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
+/// The time that pods get to terminate on shutdown.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShutdownPeriods {
+    /// One stage for ordinary pods, and one for critical pods.
+    TwoStages {
+        /// The time for both stages. Zero turns graceful shutdown off.
+        total: SignedDuration,
+        /// The part of `total` that is reserved for critical pods.
+        critical: SignedDuration,
+    },
+    /// The time for each stage, by the lowest priority of its pods.
+    ByPriority(BTreeMap<i32, SignedDuration>),
+}
+
+impl Default for ShutdownPeriods {
+    fn default() -> Self {
+        Self::TwoStages { total: defaults::SHUTDOWN_PERIOD, critical: defaults::SHUTDOWN_PERIOD_CRITICAL }
+    }
+}
+
+impl ShutdownPeriods {
+    fn stages(&self) -> BTreeMap<i32, SignedDuration> {
+        match self {
+            Self::TwoStages { total, .. } if total.is_zero() => BTreeMap::new(),
+            Self::TwoStages { total, critical } => {
+                [(0, *total - *critical), (SYSTEM_CRITICAL_PRIORITY, *critical)].into()
+            }
+            Self::ByPriority(stages) => stages.clone(),
+        }
+    }
+
+    /// Returns the longest time that all stages can take.
+    fn max_delay(&self) -> Duration {
+        self.stages().values().map(|period| period.unsigned_abs() + REPORT_MARGIN).sum()
+    }
+}
+
 /// Terminates the node's pods on shutdown.
 #[derive(Clone)]
 pub struct ShutdownManager {
+    /// The time that pods get.
+    pub periods: ShutdownPeriods,
     /// The informer for the node's pods.
     pub pods: Arc<Informer>,
     /// Sends commands to the pod workers.
@@ -47,7 +83,7 @@ impl ShutdownManager {
     /// Waits for a shutdown and terminates the node's pods. After a power failure, it then stops the agent by
     /// cancelling `stop`. In an orderly shutdown, the init system stops the agent, unless the shutdown is cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        while let Some(pending_shutdown) = stop.run_until_cancelled(wait_for_shutdown()).await {
+        while let Some(pending_shutdown) = stop.run_until_cancelled(wait_for_shutdown(self.periods.max_delay())).await {
             self.terminate_all_pods().await;
             let Some(shutdown) = pending_shutdown else { return stop.cancel() };
             if stop.run_until_cancelled(shutdown.release_lock()).await.is_some() {
@@ -60,8 +96,9 @@ impl ShutdownManager {
     async fn terminate_all_pods(&self) {
         tracing::info!("the machine is shutting down; terminating the pods");
         self.shutting_down.send_replace(true);
-        for (critical, max_grace_period) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
-            let pods = self.active_pods(|pod| is_critical(pod) == critical);
+        let stages = self.periods.stages();
+        for (&priority, &max_grace_period) in &stages {
+            let pods = self.active_pods(|pod| find_stage(&stages, pod) == Some(priority));
             self.terminate_pods(&pods, max_grace_period).await;
         }
     }
@@ -110,10 +147,10 @@ impl ShutdownManager {
 }
 
 /// Waits for a shutdown. Returns `None` if the shutdown is caused by a power failure rather than announced by logind.
-async fn wait_for_shutdown() -> Option<logind::PendingShutdown> {
+async fn wait_for_shutdown(delay: Duration) -> Option<logind::PendingShutdown> {
     tokio::select! {
         () = wait_for_power_failure() => None,
-        shutdown = wait_for_logind() => Some(shutdown),
+        shutdown = wait_for_logind(delay), if !delay.is_zero() => Some(shutdown),
     }
 }
 
@@ -128,8 +165,7 @@ async fn wait_for_power_failure() {
 }
 
 /// Waits for a shutdown announced by logind. Never returns if there is no system bus.
-async fn wait_for_logind() -> logind::PendingShutdown {
-    let delay = Duration::try_from(GRACE_PERIOD + GRACE_PERIOD_CRITICAL_PODS).unwrap_or_default() + REPORT_MARGIN * 2;
+async fn wait_for_logind(delay: Duration) -> logind::PendingShutdown {
     let config_file = logind::config_file(Path::new(logind::CONFIG_DIR), Path::new(logind::ADMIN_CONFIG_DIR));
     loop {
         match logind::wait_for_shutdown(Path::new(dbus::SOCKET), &config_file, delay).await {
@@ -157,9 +193,10 @@ fn is_terminal(pod: &Pod) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
-fn is_critical(pod: &Pod) -> bool {
+/// Returns the highest stage whose priority the pod reaches, or else the first stage.
+fn find_stage(stages: &BTreeMap<i32, SignedDuration>, pod: &Pod) -> Option<i32> {
     let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
-    priority >= SYSTEM_CRITICAL_PRIORITY
+    stages.range(..=priority).next_back().or(stages.first_key_value()).map(|(stage, _)| *stage)
 }
 
 #[cfg(test)]
@@ -174,15 +211,27 @@ mod tests {
     use kybern_client::write::{ObjectPath, Writer};
     use kybern_json::json;
 
+    fn pod(grace_seconds: i64, priority: i32) -> Pod {
+        let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace_seconds, "priority": priority});
+        kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+    }
+
     #[test]
     fn pod_grace_period_applies_if_it_is_shorter() {
-        let pod = |grace_seconds: i64, priority: i32| -> Pod {
-            let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace_seconds, "priority": priority});
-            kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+        assert_eq!(pod_termination(&pod(5, 0), SignedDuration::from_secs(20)).grace_seconds, Some(5));
+        assert_eq!(pod_termination(&pod(600, 0), SignedDuration::from_secs(20)).grace_seconds, Some(20));
+    }
+
+    #[test]
+    fn a_pod_is_in_the_highest_stage_that_its_priority_reaches() {
+        let stages = |periods: ShutdownPeriods| {
+            [-5, 99, 100, 2_000_001_000].map(|priority| find_stage(&periods.stages(), &pod(1, priority)))
         };
-        assert_eq!(pod_termination(&pod(5, 0), GRACE_PERIOD).grace_seconds, Some(5));
-        assert_eq!(pod_termination(&pod(600, 0), GRACE_PERIOD).grace_seconds, Some(20));
-        assert!(is_critical(&pod(1, 2_000_001_000)) && !is_critical(&pod(1, 1000)));
+        let (zero, minute) = (SignedDuration::ZERO, SignedDuration::from_secs(60));
+        assert_eq!(stages(ShutdownPeriods::default()), [0, 0, 0, SYSTEM_CRITICAL_PRIORITY].map(Some));
+        assert_eq!(stages(ShutdownPeriods::ByPriority([(100, zero), (1, minute)].into())), [1, 1, 100, 100].map(Some));
+        assert_eq!(stages(ShutdownPeriods::TwoStages { total: zero, critical: zero }), [None; 4]);
+        assert_eq!(ShutdownPeriods::default().max_delay(), Duration::from_secs(40));
     }
 
     #[tokio::test(start_paused = true)]
@@ -199,7 +248,13 @@ mod tests {
         let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH)));
         let paths = Paths::new(dir.path(), dir.path());
         let volumes = CsiVolumes::new("n1", paths, writer.clone(), clock, cancel.clone());
-        let manager = ShutdownManager { pods: informer, commands, volumes, shutting_down: watch::Sender::new(false) };
+        let manager = ShutdownManager {
+            periods: ShutdownPeriods::default(),
+            pods: informer,
+            commands,
+            volumes,
+            shutting_down: watch::Sender::new(false),
+        };
         let start = tokio::time::Instant::now();
         let shutdown = tokio::spawn(async move { manager.terminate_all_pods().await });
         let Some(Command::Terminate { uid, .. }) = received.recv().await else {

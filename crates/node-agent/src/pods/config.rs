@@ -449,7 +449,12 @@ mod tests {
             volumes,
             vars: &[],
             image,
-            node_resources: NodeResources { memory: 0, huge_page_sizes: &[], memory_control: Default::default() },
+            node_resources: NodeResources {
+                memory: 0,
+                swap: 0,
+                huge_page_sizes: &[],
+                memory_control: Default::default(),
+            },
             target_container_id: None,
             seccomp: false,
             recursive_read_only: false,

@@ -17,6 +17,7 @@ use crate::events::EventRecorder;
 use crate::node::capacity::Capacity;
 use crate::node::pressure::Pressure;
 use crate::node::probe_metrics::ProbeMetrics;
+use crate::node::stats::MemInfo;
 use crate::references::ReferenceManager;
 use crate::resource_managers::ResourceManagers;
 use crate::runtime::Runtime;
@@ -173,9 +174,13 @@ impl PodContext {
     pub(super) fn node_resources(&self, cgroup: &str) -> NodeResources<'_> {
         NodeResources {
             memory: self.capacity.memory,
+            swap: if self.allows_swap() { MemInfo::read().swap } else { 0 },
             huge_page_sizes: &self.huge_page_sizes,
             memory_control: self.cgroups.memory_control(cgroup),
         }
+    }
+    fn allows_swap(&self) -> bool {
+        self.config.kubelet.limited_swap && self.cgroups.is_version_2()
     }
     /// Returns this node's object from the API.
     pub(super) fn own_node(&self) -> Option<Node> {
@@ -262,7 +267,12 @@ impl PodContext {
         let requested_by_others = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
         let allocatable = (self.allocatable.cpu_milli, self.allocatable.memory);
         let requested = (requested_by_others("cpu"), requested_by_others("memory"));
-        AvailableResources { allocatable, requested, static_policy: self.resources.policy_preventing_resize() }
+        AvailableResources {
+            allocatable,
+            requested,
+            static_policy: self.resources.policy_preventing_resize(),
+            allows_swap: self.allows_swap(),
+        }
     }
     /// Returns the Services from which a pod's environment variables are generated.
     pub(super) fn services_for(&self, pod: &Pod) -> Vec<Service> {

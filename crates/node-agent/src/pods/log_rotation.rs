@@ -2,6 +2,7 @@
 //! and all but the latest are compressed.
 
 use crate::config::Paths;
+use crate::defaults;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use flate2::Compression;
@@ -9,17 +10,27 @@ use flate2::write::GzEncoder;
 use kybern_wire::cri as pb;
 use std::path::{Path, PathBuf};
 
-/// The size in bytes at which a log is rotated.
-pub(crate) const MAX_SIZE: u64 = 10 << 20;
-/// The maximum number of files per log, including the current one.
-pub(crate) const MAX_FILES: usize = 5;
+/// The limits on a container's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogLimits {
+    /// The size in bytes at which the log is rotated.
+    pub max_size: u64,
+    /// The maximum number of files, including the current one. At least 2.
+    pub max_files: usize,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        Self { max_size: defaults::CONTAINER_LOG_MEBIBYTES << 20, max_files: defaults::CONTAINER_LOG_FILES }
+    }
+}
 
 /// Rotates the large logs of running containers.
 ///
 /// # Errors
 /// When the runtime's containers cannot be listed. If a single log cannot be rotated, that only causes a warning, and
 /// the rotation is retried later.
-pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) -> Result<()> {
+pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, limits: LogLimits, timestamp: &str) -> Result<()> {
     for container in runtime.containers(None).await? {
         if container.state() != pb::ContainerState::ContainerRunning {
             continue;
@@ -28,26 +39,26 @@ pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) 
         let attempt = container.metadata.as_ref().map_or(0, |m| m.attempt);
         let dir = paths.pod_logs(label(POD_NAMESPACE), label(POD_NAME), label(POD_UID));
         let log = dir.join(super::config::log_path(label(CONTAINER_NAME), attempt));
-        if !needs_rotation(&log) {
+        if !needs_rotation(&log, limits.max_size) {
             continue;
         }
-        if let Err(e) = rotate_log(runtime, &container.id, log.clone(), timestamp).await {
+        if let Err(e) = rotate_log(runtime, &container.id, log.clone(), limits.max_files, timestamp).await {
             tracing::warn!(log = %log.display(), error = %e, "cannot rotate a container's log");
         }
     }
     Ok(())
 }
 
-/// Returns true if the log exceeds `MAX_SIZE`. Symbolic links are not followed, because the runtime creates logs as
+/// Returns true if the log exceeds `max_size`. Symbolic links are not followed, because the runtime creates logs as
 /// regular files.
-fn needs_rotation(log: &Path) -> bool {
-    std::fs::symlink_metadata(log).is_ok_and(|m| m.is_file() && m.len() > MAX_SIZE)
+fn needs_rotation(log: &Path, max_size: u64) -> bool {
+    std::fs::symlink_metadata(log).is_ok_and(|m| m.is_file() && m.len() > max_size)
 }
 
-async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, timestamp: &str) -> Result<()> {
+async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, max_files: usize, timestamp: &str) -> Result<()> {
     let cleanup = tokio::task::spawn_blocking({
         let log = log.clone();
-        move || clean_rotated_logs(&log)
+        move || clean_rotated_logs(&log, max_files)
     });
     cleanup.await.map_err(|e| Error::file("rotate", &log)(e.into()))??;
     let rotated = with_suffix(&log, timestamp);
@@ -67,11 +78,11 @@ fn with_suffix(log: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Removes the oldest rotated logs, so that the current log and the one about to be rotated fit within `MAX_FILES`.
+/// Removes the oldest rotated logs, so that the current log and the one about to be rotated fit within `max_files`.
 /// Compresses the remaining rotated logs.
-fn clean_rotated_logs(log: &Path) -> Result<()> {
+fn clean_rotated_logs(log: &Path, max_files: usize) -> Result<()> {
     let mut old_logs = rotated_logs(log)?;
-    let surplus = (old_logs.len() + 2).saturating_sub(MAX_FILES);
+    let surplus = (old_logs.len() + 2).saturating_sub(max_files);
     for path in old_logs.drain(..surplus) {
         std::fs::remove_file(&path).map_err(Error::file("remove", &path))?;
     }
@@ -128,6 +139,8 @@ mod tests {
     use super::*;
     use kybern_node_runtime::fake::FakeRuntime;
 
+    const LIMITS: LogLimits = LogLimits { max_size: 1 << 20, max_files: 5 };
+
     async fn set_up() -> (FakeRuntime, Paths, PathBuf, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(&dir.path().join("d"), &dir.path().join("s"));
@@ -156,11 +169,11 @@ mod tests {
     async fn large_logs_are_renamed_compressed_and_removed() {
         let (fake, paths, log, _dir) = set_up().await;
         for round in 0..7 {
-            std::fs::File::create(&log).unwrap().set_len(MAX_SIZE + 1).unwrap();
-            rotate_logs(&fake, &paths, &format!("2026010{round}")).await.unwrap();
+            std::fs::File::create(&log).unwrap().set_len(LIMITS.max_size + 1).unwrap();
+            rotate_logs(&fake, &paths, LIMITS, &format!("2026010{round}")).await.unwrap();
         }
         std::fs::write(&log, "new").unwrap();
-        rotate_logs(&fake, &paths, "20260109").await.unwrap();
+        rotate_logs(&fake, &paths, LIMITS, "20260109").await.unwrap();
         let expected = ["0.log", "0.log.20260103.gz", "0.log.20260104.gz", "0.log.20260105.gz", "0.log.20260106"];
         assert_eq!(files(&log), expected);
         assert_eq!(fake.state.lock().calls.iter().filter(|c| c.starts_with("ReopenContainerLog")).count(), 7);
@@ -181,9 +194,9 @@ mod tests {
     #[tokio::test]
     async fn a_log_that_cannot_be_reopened_keeps_its_name() {
         let (fake, paths, log, _dir) = set_up().await;
-        std::fs::File::create(&log).unwrap().set_len(MAX_SIZE + 1).unwrap();
+        std::fs::File::create(&log).unwrap().set_len(LIMITS.max_size + 1).unwrap();
         fake.state.lock().failing_calls.insert("ReopenContainerLog", "no".into());
-        rotate_logs(&fake, &paths, "1").await.unwrap();
+        rotate_logs(&fake, &paths, LIMITS, "1").await.unwrap();
         assert_eq!(files(&log), ["0.log"]);
     }
 
@@ -191,9 +204,9 @@ mod tests {
     async fn symbolic_links_are_not_rotated() {
         let (fake, paths, log, dir) = set_up().await;
         let elsewhere = dir.path().join("elsewhere");
-        std::fs::File::create(&elsewhere).unwrap().set_len(MAX_SIZE + 1).unwrap();
+        std::fs::File::create(&elsewhere).unwrap().set_len(LIMITS.max_size + 1).unwrap();
         std::os::unix::fs::symlink(&elsewhere, &log).unwrap();
-        rotate_logs(&fake, &paths, "1").await.unwrap();
+        rotate_logs(&fake, &paths, LIMITS, "1").await.unwrap();
         assert_eq!(files(&log), ["0.log"]);
     }
 }

@@ -46,6 +46,7 @@ pub mod static_pods;
 pub mod status;
 mod status_report;
 mod stop;
+mod swap;
 mod termination_message;
 #[cfg(test)]
 mod tests;

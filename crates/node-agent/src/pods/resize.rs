@@ -3,7 +3,7 @@
 
 use super::plan::PodActions;
 use super::spec;
-use super::{plan::Action, resources};
+use super::{plan::Action, resources, swap};
 use crate::cgroup::QosClass;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
@@ -53,6 +53,8 @@ pub struct AvailableResources {
     pub requested: (i64, i64),
     /// The name of the CPU or memory manager policy that prevents resizing Guaranteed pods, if one is enabled.
     pub static_policy: Option<&'static str>,
+    /// True if the node lets containers use swap.
+    pub allows_swap: bool,
 }
 
 impl PodResourceState {
@@ -151,6 +153,10 @@ pub fn allocate_resources(
         let message = format!("Resize is infeasible for Guaranteed Pods alongside {policy}");
         return Some(PendingResize { reason: "Infeasible".into(), message });
     }
+    if available.allows_swap && changes_swap_in_place(pod, &with_allocated_resources(pod, state)) {
+        let message = "In-place resize of containers with swap is not supported.".into();
+        return Some(PendingResize { reason: "Infeasible".into(), message });
+    }
     let (cpu_capacity, memory_capacity) = available.allocatable;
     let (cpu_used, memory_used) = available.requested;
     let amounts =
@@ -173,6 +179,16 @@ pub fn allocate_resources(
     state.allocated = desired;
     state.pod_allocated = Some(pod_level);
     None
+}
+
+/// Returns true if a container that may use swap gets another memory request without a restart.
+fn changes_swap_in_place(desired: &Pod, allocated: &Pod) -> bool {
+    let (Some(new_spec), Some(old_spec)) = (&desired.spec, &allocated.spec) else { return false };
+    resizable_containers(new_spec).zip(resizable_containers(old_spec)).any(|(new, old)| {
+        resources::request(new, "memory") != resources::request(old, "memory")
+            && !needs_restart(new, &["memory"])
+            && (swap::may_swap(desired, new) || swap::may_swap(allocated, old))
+    })
 }
 
 /// Returns a copy of the pod whose spec has the allocated resources instead of the desired ones.
@@ -329,8 +345,12 @@ mod tests {
             {"name": "a", "resources": {"requests": {"cpu": cpu, "memory": "64Mi"}}, "resizePolicy": policy}]}}))
         .unwrap()
     }
-    const AVAILABLE: AvailableResources =
-        AvailableResources { allocatable: (2000, 1 << 30), requested: (500, 0), static_policy: None };
+    const AVAILABLE: AvailableResources = AvailableResources {
+        allocatable: (2000, 1 << 30),
+        requested: (500, 0),
+        static_policy: None,
+        allows_swap: false,
+    };
 
     fn applied_state(cpu: &str) -> PodResourceState {
         let mut state = PodResourceState::default();
@@ -475,5 +495,20 @@ mod tests {
             event_message(&kybern_json::from_value(pod).unwrap(), "started", 2, None),
             r#"Pod resize started: {"containers":[{"name":"c","resources":{"limits":{"cpu":"2"}}}],"generation":2}"#
         );
+    }
+
+    #[test]
+    fn the_memory_request_of_a_container_with_swap_changes_only_with_a_restart() {
+        let pending_reason = |memory: &str, policy: &str, allows_swap: bool| {
+            let mut resized = pod("1", json!([{"resourceName": "memory", "restartPolicy": policy}]));
+            resized.spec.as_mut().unwrap().containers[0].resources =
+                kybern_json::from_value(json!({"requests": {"cpu": "500m", "memory": memory}})).unwrap();
+            let available = || AvailableResources { allows_swap, ..AVAILABLE };
+            allocate_resources(&mut applied_state("1"), &resized, available).map(|pending| pending.reason)
+        };
+        assert_eq!(pending_reason("32Mi", "NotRequired", true).as_deref(), Some("Infeasible"));
+        assert_eq!(pending_reason("32Mi", "RestartContainer", true), None);
+        assert_eq!(pending_reason("32Mi", "NotRequired", false), None);
+        assert_eq!(pending_reason("64Mi", "NotRequired", true), None);
     }
 }

@@ -1,8 +1,8 @@
 //! Requests and limits of containers and pods, and their conversion to kernel settings.
 
 use super::admitted_pods::PodRequests;
-use super::hugepages;
 use super::spec::{self, ContainerType};
+use super::{hugepages, swap};
 use crate::cgroup::{self, Limits, MemoryControl, QosClass, SwapControl};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kybern_api::meta::quantity::Quantity;
@@ -128,6 +128,8 @@ fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) 
 pub struct NodeResources<'a> {
     /// The memory in bytes.
     pub memory: i64,
+    /// The swap space that pods may use, in bytes.
+    pub swap: i64,
     /// The huge page sizes in bytes that the kernel can limit.
     pub huge_page_sizes: &'a [i64],
     /// The memory settings that the pod's cgroup supports.
@@ -145,11 +147,14 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     let cpu_request_millis = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
     let quota = limit_of("cpu").filter(|q| !q.is_zero()).map(|q| cgroup::cpu_quota(q.milli()));
     let memory = limit_of("memory").map_or(0, Quantity::value);
-    // Pods get no swap. Cgroup v1 has only a combined limit for memory and swap, so it can deny swap only to containers
+    // Cgroup v1 has only a combined limit for memory and swap. It is used to deny swap, which works only for containers
     // that have a memory limit.
+    let swap_limit = swap::limit(pod, container, node).to_string();
     let can_limit_swap_separately = node.memory_control.swap == SwapControl::Separate;
-    let files =
-        [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", can_limit_swap_separately)];
+    let files = [
+        ("memory.oom.group", "1", node.memory_control.oom_group),
+        ("memory.swap.max", swap_limit.as_str(), can_limit_swap_separately),
+    ];
     let supported_files = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
     pb::LinuxContainerResources {
         cpu_shares: cgroup::cpu_shares(cpu_request_millis),
@@ -255,7 +260,12 @@ mod tests {
             pod_limits(&test_pod, &sizes).huge_pages,
             [("2MB".to_owned(), 8 << 20), ("1GB".to_owned(), 0)].into()
         );
-        let node = NodeResources { memory: 1 << 30, huge_page_sizes: &sizes, memory_control: MemoryControl::default() };
+        let node = NodeResources {
+            memory: 1 << 30,
+            swap: 0,
+            huge_page_sizes: &sizes,
+            memory_control: MemoryControl::default(),
+        };
         let limits = |index: usize| {
             let resources = linux_resources(&test_pod, &test_pod.spec.as_ref().unwrap().containers[index], node);
             resources.hugepage_limits.into_iter().map(|l| (l.page_size, l.limit)).collect::<Vec<_>>()
@@ -268,7 +278,7 @@ mod tests {
     fn containers_get_memory_oom_group_and_no_swap() {
         let pod = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi"}}}, {"name": "b"}]));
         let settings = |index: usize, control: MemoryControl| {
-            let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };
+            let node = NodeResources { memory: 1 << 30, swap: 0, huge_page_sizes: &[], memory_control: control };
             let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[index], node);
             let unified: BTreeMap<String, String> = resources.unified.into_iter().collect();
             (
@@ -294,7 +304,8 @@ mod tests {
         });
         let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         assert_eq!(qos_class(&pod), QosClass::Guaranteed);
-        let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
+        let node =
+            NodeResources { memory: 1 << 30, swap: 0, huge_page_sizes: &[], memory_control: MemoryControl::default() };
         let limits = |index: usize| {
             let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[index], node);
             (resources.cpu_quota, resources.memory_limit_in_bytes)

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// The annotation that holds a static pod's UID.
 const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 /// The annotation that holds a static pod's source.
-const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
+pub(super) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The annotation that holds the time when a static pod was first seen.
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
 /// The maximum size of a manifest in bytes.

@@ -555,6 +555,7 @@ impl PodWorker {
         let now = self.context.clock.now();
         plan::compute_pod_actions(&PlanInput {
             pod,
+            max_backoff: self.context.config.kubelet.max_restart_backoff,
             observed,
             flags: &flags,
             terminating: self.state.is_terminating(),

@@ -3,14 +3,13 @@
 
 use crate::cgroup::{CPU_PERIOD, CgroupDriver};
 use crate::config::{Config, Taint};
-use crate::node::{lease, pressure, shutdown, status};
-use crate::pods::{log_rotation, plan};
+use crate::node::shutdown::ShutdownPeriods;
+use crate::node::{lease, pressure, status};
 use crate::resource_managers::settings::ResourceManagerSettings;
 use crate::resource_managers::topology::TopologyPolicy;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::time::format_go_duration;
 use kybern_json::{Map, Value, json};
-use kybern_node_images::gc;
 use kybern_node_images::pull_records::{AllowedImages, VerificationPolicy};
 use kybern_node_runtime::cri;
 use std::collections::BTreeMap;
@@ -22,6 +21,7 @@ pub(super) fn response(config: &Config, cgroup_driver: CgroupDriver) -> Value {
     let sections = [
         json!({ "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1" }),
         node_fields(config),
+        shutdown_fields(&config.kubelet.shutdown),
         pod_fields(config, cgroup_driver),
         image_fields(config),
         resource_manager_fields(&config.resource_managers),
@@ -45,8 +45,6 @@ fn node_fields(config: &Config) -> Value {
     let reserved: BTreeMap<&String, String> =
         config.system_reserved.iter().map(|(name, amount)| (name, amount.to_string())).collect();
     let taints: Vec<Value> = config.taints.iter().map(taint).collect();
-    // The kubelet's period includes the time for critical pods.
-    let shutdown_period = shutdown::GRACE_PERIOD + shutdown::GRACE_PERIOD_CRITICAL_PODS;
     json!({
         "maxPods": config.max_pods,
         "systemReserved": reserved,
@@ -56,8 +54,22 @@ fn node_fields(config: &Config) -> Value {
         "nodeLeaseDurationSeconds": lease::LEASE_DURATION_SECONDS,
         "nodeStatusUpdateFrequency": format_duration(status::UPDATE_INTERVAL),
         "nodeStatusReportFrequency": format_duration(status::REPORT_INTERVAL),
-        "shutdownGracePeriod": format_go_duration(shutdown_period.as_secs()),
-        "shutdownGracePeriodCriticalPods": format_go_duration(shutdown::GRACE_PERIOD_CRITICAL_PODS.as_secs()),
+    })
+}
+
+fn shutdown_fields(periods: &ShutdownPeriods) -> Value {
+    let (total, critical, stages): (i64, i64, Vec<Value>) = match periods {
+        ShutdownPeriods::TwoStages { total, critical } => (total.as_secs(), critical.as_secs(), Vec::new()),
+        ShutdownPeriods::ByPriority(stages) => {
+            let stage =
+                |priority: i32, seconds: i64| json!({ "priority": priority, "shutdownGracePeriodSeconds": seconds });
+            (0, 0, stages.iter().map(|(priority, period)| stage(*priority, period.as_secs())).collect())
+        }
+    };
+    json!({
+        "shutdownGracePeriod": format_go_duration(total),
+        "shutdownGracePeriodCriticalPods": format_go_duration(critical),
+        "shutdownGracePeriodByPodPriority": stages,
     })
 }
 
@@ -73,6 +85,8 @@ fn pod_fields(config: &Config, cgroup_driver: CgroupDriver) -> Value {
     let paths = config.paths();
     let socket = config.runtime_endpoint.clone().unwrap_or_else(|| paths.containerd_socket());
     let dns_servers: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
+    let max_backoff = format_go_duration(config.kubelet.max_restart_backoff.as_secs());
+    let swap_behavior = if config.kubelet.limited_swap { "LimitedSwap" } else { "NoSwap" };
     let driver = match cgroup_driver {
         CgroupDriver::Cgroupfs => "cgroupfs",
         CgroupDriver::Systemd => "systemd",
@@ -88,10 +102,12 @@ fn pod_fields(config: &Config, cgroup_driver: CgroupDriver) -> Value {
         "clusterDomain": config.cluster_domain,
         "staticPodPath": config.static_pod_path.display().to_string(),
         "allowedUnsafeSysctls": config.unsafe_sysctls,
-        "crashLoopBackOff": { "maxContainerRestartPeriod": format_go_duration(plan::MAX_BACKOFF.as_secs()) },
+        "crashLoopBackOff": { "maxContainerRestartPeriod": max_backoff },
+        "failSwapOn": false,
+        "memorySwap": { "swapBehavior": swap_behavior },
         "podLogsDir": paths.logs().display().to_string(),
-        "containerLogMaxSize": format_bytes(log_rotation::MAX_SIZE),
-        "containerLogMaxFiles": log_rotation::MAX_FILES,
+        "containerLogMaxSize": format_bytes(config.kubelet.log_limits.max_size),
+        "containerLogMaxFiles": config.kubelet.log_limits.max_files,
     })
 }
 
@@ -108,7 +124,8 @@ fn image_fields(config: &Config) -> Value {
     json!({
         "imageGCHighThresholdPercent": high,
         "imageGCLowThresholdPercent": low,
-        "imageMinimumGCAge": format_go_duration(gc::MIN_AGE.as_secs()),
+        "imageMinimumGCAge": format_go_duration(config.kubelet.image_ages.min.as_secs()),
+        "imageMaximumGCAge": format_go_duration(config.kubelet.image_ages.max.map_or(0, |age| age.as_secs())),
         "imagePullCredentialsVerificationPolicy": policy,
         "preloadedImagesVerificationAllowlist": allowlist,
     })
@@ -199,6 +216,8 @@ mod tests {
         let expected = json!({
             "maxPods": 110,
             "podPidsLimit": -1,
+            "memorySwap": { "swapBehavior": "NoSwap" },
+            "imageMaximumGCAge": "0s",
             "cgroupDriver": "cgroupfs",
             "clusterDNS": ["10.43.0.10"],
             "containerRuntimeEndpoint": "unix:///s/containerd.sock",

@@ -1,9 +1,11 @@
 //! File system operations that several volume types use.
 
 use crate::error::{Error, Result};
+use crate::node::stats::MemInfo;
 use nix::mount::{MsFlags, mount};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 /// Mounts an in-memory file system on a directory. Returns false if one is already mounted.
 pub(super) fn ensure_mounted(dir: &Path, fs_type: &str, options: &str) -> Result<bool> {
@@ -17,6 +19,10 @@ pub(super) fn ensure_mounted(dir: &Path, fs_type: &str, options: &str) -> Result
     // Use `noswap`, because secrets must not be written to disk. Kernels before 6.4 reject that option.
     if fs_type != "tmpfs" || mount(&format!("{options},noswap")).is_err() {
         mount(options)?;
+        if fs_type == "tmpfs" && MemInfo::read().swap > 0 {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| tracing::warn!("cannot keep Secrets out of swap before Linux 6.4; encrypt the swap"));
+        }
     }
     Ok(true)
 }

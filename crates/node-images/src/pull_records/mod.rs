@@ -220,6 +220,13 @@ impl PullRecords {
         }
     }
 
+    /// Returns true if a pull of the image with this ID has succeeded. The record of an interrupted pull does not
+    /// count, because the image may have been on the node before.
+    pub fn was_pulled(&self, id: &str) -> bool {
+        let record = read::<PulledRecord>(&self.records_dir, id).ok().flatten();
+        record.is_some_and(|record| record.credential_mapping.values().any(|access| *access != ImageAccess::default()))
+    }
+
     /// Returns true if a pod with these Secrets may use the local image with this ID without pulling it again.
     pub fn allows(&self, image: &str, id: &str, secrets: &[PullSecret], now: Timestamp) -> bool {
         let running_pulls = self.running_pulls.lock();

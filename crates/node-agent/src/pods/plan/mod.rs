@@ -19,8 +19,6 @@ pub(super) use restart_all::find_restart_all_trigger;
 
 /// The first restart backoff. It doubles with each restart.
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
-/// The longest restart backoff.
-pub(crate) const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
 /// The exit code reported for a container whose state the runtime does not know. Such a container counts as killed.
 pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
 /// The API's default for `terminationGracePeriodSeconds`.
@@ -138,10 +136,10 @@ impl PodActions {
 }
 
 /// Returns the delay before restarting a container that is at this backoff step. Step 0 has no delay.
-pub fn backoff(backoff_step: u32) -> SignedDuration {
+pub fn backoff(backoff_step: u32, max: SignedDuration) -> SignedDuration {
     match backoff_step {
         0 => SignedDuration::ZERO,
-        n => (MIN_BACKOFF * (1 << (n - 1).min(10))).min(MAX_BACKOFF),
+        n => (MIN_BACKOFF * (1 << (n - 1).min(10))).min(max),
     }
 }
 
@@ -160,6 +158,8 @@ pub struct PlanInput<'a> {
     pub grace_override: Option<i64>,
     /// The allocated and applied resources. The spec in `pod` already contains the allocated resources.
     pub resources: &'a PodResourceState,
+    /// The longest restart backoff.
+    pub max_backoff: SignedDuration,
     /// The current time.
     pub now: Timestamp,
 }
@@ -434,9 +434,10 @@ fn is_backing_off(
     backoff_step: u32,
     plan: &mut PodActions,
 ) -> bool {
-    let due = instance.finished_at.map_or(input.now, |end| end + backoff(backoff_step));
+    let delay = backoff(backoff_step, input.max_backoff);
+    let due = instance.finished_at.map_or(input.now, |end| end + delay);
     if input.now < due {
-        plan.backing_off.insert(instance.name.clone(), backoff(backoff_step).as_secs());
+        plan.backing_off.insert(instance.name.clone(), delay.as_secs());
         plan.schedule_requeue(due);
     }
     input.now < due
@@ -549,6 +550,7 @@ mod tests {
                 terminating: case.evicted,
                 grace_override: case.grace_override,
                 resources: &case.resources,
+                max_backoff: crate::defaults::MAX_RESTART_BACKOFF,
                 now: case.now,
             };
             let plan = compute_pod_actions(&input);
@@ -560,8 +562,9 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_up_to_five_minutes() {
-        let seconds: Vec<i64> = (0..8).map(|s| backoff(s).as_secs()).collect();
-        assert_eq!(seconds, [0, 10, 20, 40, 80, 160, 300, 300]);
+    fn backoff_doubles_up_to_the_maximum() {
+        let seconds = |max| (0..8).map(|s| backoff(s, SignedDuration::from_secs(max)).as_secs()).collect::<Vec<_>>();
+        assert_eq!(seconds(3), [0, 3, 3, 3, 3, 3, 3, 3]);
+        assert_eq!(seconds(300), [0, 10, 20, 40, 80, 160, 300, 300]);
     }
 }
