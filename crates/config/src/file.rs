@@ -2,7 +2,7 @@
 //! cause and the remedy. Messages never quote values, because those may be secrets.
 
 use super::list_values::FileVisitor;
-use super::{k3s_keys, suggestion};
+use super::{component_args, k3s_keys, suggestion};
 use crate::cli::{AgentArgs, ServerArgs};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, Args, Command};
@@ -61,6 +61,10 @@ pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: 
             *value = file_value.clone();
         } else if let (Some(list), Some(file_items)) = (value.as_array_mut(), file_value.as_array()) {
             list.extend_from_slice(file_items);
+            if component_args::is_component_key(key) {
+                // The last argument wins, so those from the command line go last.
+                list.rotate_right(file_items.len());
+            }
         }
     }
     Ok(kybern_json::from_value(merged)?)
@@ -237,10 +241,7 @@ mod tests {
             ("egress-selector-mode: agent\n", "`kybern config show --all` lists the keys"),
             ("tls-san:\n\t- a\n", "line 2 is indented with a tab; use spaces"),
             ("debug: true\nserver:https://a:6443\n", "line 2 must have the form `key: value`"),
-            (
-                "kubelet-arg: [max-pods=200]\n",
-                "line 1: k3s' key `kubelet-arg` is not supported: Kybern runs no kubelet",
-            ),
+            ("flannel-iface: eth0\n", "line 1: k3s' key `flannel-iface` is not supported: use `node-ip`"),
             ("snapshot-schedule: */5 * * * *\n", "line 1: a value that begins with * must be in quotes"),
             ("token: !xyzzy\ndebug: true\n", "line 1: a value that begins with ! must be in quotes"),
             ("debug: true\n---\ntoken: xyzzy\n", "more than one YAML document"),

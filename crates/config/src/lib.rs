@@ -6,6 +6,7 @@ mod addresses;
 mod admission;
 mod audit;
 pub mod cli;
+mod component_args;
 mod components;
 mod console;
 pub mod data_dir;
@@ -26,6 +27,7 @@ mod suggestion;
 mod unused;
 mod webhooks;
 
+pub use component_args::{FIXED_ADMISSION_PLUGINS, is_api_served};
 pub use components::Component;
 pub use encryption::EncryptionProvider;
 pub use external::ExternalConfig;
@@ -210,8 +212,9 @@ impl ServerConfig {
     /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve(args: ServerArgs) -> Result<Self> {
         let (file, config_path) = (file::read(&args.config)?, args.config.clone());
-        let args = file::merge(&args, &file.server)?;
+        let (args, argument_warning) = component_args::apply(file::merge(&args, &file.server)?)?;
         let mut warnings = unused::server_warnings(&args, &file, &config_path)?;
+        warnings.extend(argument_warning);
         let sans = lists::parse_sans(&args.tls_san, &mut warnings);
         check_join_flags(&args)?;
         let data_dir = args.data_dir.clone().unwrap_or_else(|| defaults::DATA_DIR.into());
@@ -300,7 +303,7 @@ impl AgentConfig {
             // These keys say how the server joins its cluster.
             (file.agent.server, file.agent.token) = (None, None);
         }
-        let mut args = file::merge(&args, &file.agent)?;
+        let (mut args, argument_warning) = component_args::apply(file::merge(&args, &file.agent)?)?;
         if args.server.is_none() {
             match LocalServer::load(args.data_dir.as_deref().unwrap_or(Path::new(defaults::DATA_DIR)))? {
                 Some(local) => (args.server, args.token) = (Some(local.url), local.token.or(args.token.take())),
@@ -310,7 +313,8 @@ impl AgentConfig {
                 None => {}
             }
         }
-        let warnings = unused::agent_warnings(&args, &file, &config_path)?;
+        let mut warnings = unused::agent_warnings(&args, &file, &config_path)?;
+        warnings.extend(argument_warning);
         let (addons, addon_warnings) = addons::resolve(&args)?;
         let resource_managers = resource_managers::resolve(&args)?;
         let kubelet = kubelet_settings::resolve(&args)?;

@@ -4,6 +4,7 @@
 //! A running server or agent records its settings in a file, so that `kybern config diff` can compare them with the
 //! configured ones.
 
+use super::component_args;
 use super::file::read_values;
 use crate::cli::Cli;
 use anyhow::{Context, Result, anyhow, bail};
@@ -112,7 +113,9 @@ impl RoleSettings {
         }
         let config: &PathBuf = matches.get_one(CONFIG_FLAG).context("--config is missing")?;
         let file = read_values(config)?;
-        let settings = command.get_arguments().filter_map(|arg| read_setting(arg, matches, &file)).collect();
+        let flags = command.get_arguments().filter(|arg| !arg.is_hide_set());
+        let mut settings: Vec<Setting> = flags.filter_map(|arg| read_setting(arg, matches, &file)).collect();
+        apply_component_args(&mut settings);
         Ok(Self { role: role.to_owned(), settings })
     }
 
@@ -217,13 +220,29 @@ fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map) -> Option<Setting> 
     let is_list = matches!(arg.get_action(), ArgAction::Append);
     let mut source = flag_source;
     if let Some(value) = file.get(key).filter(|_| is_list || flag_source == SettingSource::Default) {
+        let flag_count = values.len();
         values.extend(to_strings(value));
+        if component_args::is_component_key(key) {
+            values.rotate_left(flag_count);
+        }
         source = if flag_source == SettingSource::Default { SettingSource::File } else { flag_source };
     }
     if source == SettingSource::Default {
         values.extend(default_value(arg));
     }
     Some(Setting { key: key.to_owned(), values, source, is_list, is_secret: arg.is_hide_env_values_set() })
+}
+
+/// Fills in the settings that keys such as `kubelet-arg` stand for.
+fn apply_component_args(settings: &mut [Setting]) {
+    let lists: Vec<Setting> = settings.iter().filter(|s| component_args::is_component_key(&s.key)).cloned().collect();
+    for list in lists {
+        for (key, assignment) in component_args::translate(&list.key, &list.values).settings {
+            if let Some(setting) = settings.iter_mut().find(|s| s.key == key && s.source == SettingSource::Default) {
+                (setting.values, setting.source) = (assignment.values, list.source);
+            }
+        }
+    }
 }
 
 fn to_strings(value: &Value) -> Vec<String> {

@@ -43,7 +43,7 @@ pub(crate) fn check(flags: &mut Flags) -> Result<()> {
         if api == "api/all" && is_on {
             eprintln!("warning: --runtime-config=api/all=true adds no alpha or beta API versions in Kybern");
         }
-        is_served(api) == is_on
+        kybern_config::is_api_served(api) == is_on
     })
 }
 
@@ -61,19 +61,4 @@ fn check_switches(flags: &mut Flags, flag: &str, is_supported: fn(&str, bool) ->
         }
     }
     Ok(())
-}
-
-/// Returns true if Kybern serves `GROUP/VERSION` or `GROUP/VERSION/RESOURCE`.
-fn is_served(api: &str) -> bool {
-    if ["v1", "api/ga", "api/all"].contains(&api) {
-        return true;
-    }
-    let mut parts = api.splitn(3, '/');
-    let group = parts.next().filter(|group| *group != "api").unwrap_or_default();
-    let (version, resource) = (parts.next().unwrap_or_default(), parts.next());
-    kybern_api::kinds::table().iter().any(|def| {
-        def.group == group
-            && def.served.iter().any(|served| served.version == version)
-            && resource.is_none_or(|plural| def.plural == plural)
-    })
 }

@@ -33,9 +33,6 @@ Environment variables:
 const FLAGS_WITHOUT_EFFECT: &[&str] = &["etcd-servers", "etcd-prefix", "v", "vmodule", "logging-format"];
 /// Admission plugins that are on by default in Kybern, but not in kube-apiserver.
 const OPT_IN_PLUGINS: [&str; 2] = ["DenyServiceExternalIPs", "NodeRestriction"];
-/// Admission plugins of kube-apiserver that are a fixed part of Kybern's request pipeline.
-const FIXED_PLUGINS: [&str; 4] =
-    ["MutatingAdmissionPolicy", "MutatingAdmissionWebhook", "ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"];
 /// The default of kube-apiserver.
 const SERVICE_CIDR: &str = "10.0.0.0/24";
 /// Short, because the results of open requests are lost with the data anyway.
@@ -104,7 +101,7 @@ fn admission(flags: &mut Flags) -> Result<Chain> {
     if let Some(name) = enable.iter().find(|name| disable.contains(name)) {
         bail!("the admission plugin {name} is both enabled and disabled; remove it from one of the flags");
     }
-    enable.retain(|name| !FIXED_PLUGINS.contains(&name.as_str()));
+    enable.retain(|name| !kybern_config::FIXED_ADMISSION_PLUGINS.contains(&name.as_str()));
     for (verb, names) in [("enable", &mut enable), ("disable", &mut disable)] {
         for name in names.extract_if(.., |name| !is_known_plugin(name)) {
             flags.report_unsupported(&name, format!("--{verb}-admission-plugins={name}"));

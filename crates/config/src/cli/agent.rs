@@ -244,6 +244,12 @@ pub struct AgentArgs {
     /// Port of kube-proxy's health check for load balancers, usually 10256; without it, the check is off
     #[arg(long)]
     pub kube_proxy_healthz_port: Option<u16>,
+    /// Flag of the kubelet as in k3s, such as max-pods=200 or config=FILE; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kubelet_arg: Vec<String>,
+    /// Flag of kube-proxy as in k3s, such as healthz-bind-address=0.0.0.0; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kube_proxy_arg: Vec<String>,
     /// Send traces to this OTLP endpoint, such as http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<String>,

@@ -17,6 +17,14 @@ pub struct ServerCommand {
     /// The server's flags.
     #[command(flatten)]
     pub args: ServerArgs,
+    /// Never set. `k3s server` takes its agent's arguments, so this flag's error says where they go in Kybern.
+    #[arg(long, alias = "kube-proxy-arg", hide = true, allow_hyphen_values = true)]
+    #[arg(value_parser = refuse_agent_argument)]
+    pub kubelet_arg: Option<String>,
+}
+
+fn refuse_agent_argument(_: &str) -> Result<String, &'static str> {
+    Err("the agent is a separate process; pass this to `kybern agent`, or set it in the configuration file")
 }
 
 /// Commands that manage the cluster's servers.
@@ -244,6 +252,21 @@ pub struct ServerArgs {
     /// Port for object state metrics that are compatible with kube-state-metrics; without it, they are off
     #[arg(long, value_name = "NUMBER")]
     pub kube_state_metrics_port: Option<u16>,
+    /// Flag of kube-apiserver as in k3s, such as audit-log-maxage=7; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kube_apiserver_arg: Vec<String>,
+    /// Flag of kube-controller-manager as in k3s, such as v=4; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kube_controller_manager_arg: Vec<String>,
+    /// Flag of kube-scheduler as in k3s, such as config=FILE; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kube_scheduler_arg: Vec<String>,
+    /// Flag of k3s' cloud controller manager; always refused, because Kybern has none
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub kube_cloud_controller_manager_arg: Vec<String>,
+    /// Flag of etcd as in k3s, such as election-timeout=5000; may be given several times
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG")]
+    pub etcd_arg: Vec<String>,
     /// Send traces to this OTLP endpoint, such as http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,

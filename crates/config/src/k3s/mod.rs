@@ -10,7 +10,7 @@ pub use translate::Translation;
 type Values = std::collections::BTreeMap<String, Vec<String>>;
 
 /// Parses the forms of a Boolean that YAML 1.1 or Go's flags accept.
-fn parse_bool(value: &str) -> Option<bool> {
+pub(crate) fn parse_bool(value: &str) -> Option<bool> {
     match value.to_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
         "false" | "f" | "no" | "n" | "off" | "0" => Some(false),

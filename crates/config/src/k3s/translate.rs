@@ -3,6 +3,7 @@
 
 use super::read::merge_file;
 use super::{K3sSettings, Values, parse_bool};
+use crate::component_args::{self, REDUNDANT};
 use crate::file::{self, file_keys};
 use crate::k3s_keys::advice;
 use crate::lists::split_at_commas;
@@ -29,8 +30,8 @@ const SKIPPED_KEYS: [(&[&str], &str); 6] = [
     (&["cgroup-root"], "Kybern's pods have their own cgroup"),
 ];
 
-/// The keys that pass flags to a component whose flags Kybern has as keys.
-const ARGUMENT_KEYS: [&str; 2] = ["kube-apiserver-arg", "kubelet-arg"];
+/// The files that k3s itself writes to the kubelet's drop-in directory.
+const GENERATED_DROP_INS: [&str; 3] = ["00-k3s-defaults.conf", "10-cli-config.conf", "20-cli-config-dir"];
 /// The components that stay disabled. DNS and metrics do not, because an import skips their usual replacements.
 const COMPONENTS: [&str; 3] = ["traefik", "servicelb", "local-storage"];
 /// The imported objects depend on these keys, so Kybern's file must not have other values for them.
@@ -57,23 +58,54 @@ impl Translation {
             this.set("private-registry", &registries.to_string_lossy());
         }
         for (key, values) in k3s.values.iter().filter(|(key, _)| *key != "disable-agent") {
+            if component_args::is_component_key(key) {
+                this.translate_arguments(k3s, key, values);
+                continue;
+            }
             let values = if key == "disable" { split_at_commas(values) } else { values.clone() };
             for value in values.iter().filter(|value| !value.is_empty()) {
-                let (label, result) = if ARGUMENT_KEYS.contains(&key.as_str()) {
-                    let (flag, value) = value.split_once(['=', ' ']).unwrap_or((value, "true"));
-                    (format!("{key} {flag}"), this.translate(flag.trim_start_matches('-'), value))
-                } else {
-                    (key.clone(), this.translate(key, value))
-                };
-                this.notes.extend(result.err().map(|reason| format!("{label} is left out: {reason}")));
+                this.translate_or_report(key, key, value);
             }
         }
+        this.report_kubelet_drop_ins(k3s_dir);
         this.notes.dedup();
         let is_uninstalled = |path: &Path| path.starts_with(k3s_dir) || path.starts_with("/etc/rancher/k3s");
         for (key, _) in this.values.iter().filter(|(_, values)| values.iter().map(Path::new).any(is_uninstalled)) {
             this.notes.push(format!("{key} names a file that k3s' uninstaller deletes: change it to a copy"));
         }
         this
+    }
+
+    /// Translates the values of a key such as `kubelet-arg` to Kybern's own keys.
+    fn translate_arguments(&mut self, k3s: &K3sSettings, component: &str, arguments: &[String]) {
+        let translated = component_args::translate(component, arguments);
+        for (key, assignment) in &translated.settings {
+            // k3s users often give the kubelet the address that `node-ip` already has.
+            if *key == "node-ip" && k3s.get(key).is_some() {
+                self.report(&assignment.label, "`node-ip` is set");
+                continue;
+            }
+            assignment.values.iter().for_each(|value| self.translate_or_report(&assignment.label, key, value));
+        }
+        translated.redundant.iter().for_each(|label| self.report(label, REDUNDANT));
+        translated.refused.iter().for_each(|(label, reason)| self.report(label, reason));
+    }
+
+    fn report_kubelet_drop_ins(&mut self, k3s_dir: &Path) {
+        let entries = k3s_dir.join("agent/etc/kubelet.conf.d").read_dir().into_iter().flatten().flatten();
+        for entry in entries.filter(|entry| !GENERATED_DROP_INS.iter().any(|name| entry.file_name() == *name)) {
+            self.report(&entry.path().to_string_lossy(), "copy it to a directory for `kubelet-arg: config-dir=DIR`");
+        }
+    }
+
+    fn translate_or_report(&mut self, label: &str, key: &str, value: &str) {
+        if let Err(reason) = self.translate(key, value) {
+            self.report(label, &reason);
+        }
+    }
+
+    fn report(&mut self, label: &str, reason: &str) {
+        self.notes.push(format!("{label} is left out: {reason}"));
     }
 
     /// Adds one value, or returns the reason why it is left out.

@@ -40,7 +40,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
     let result = match cli.command {
         Command::Server(server) => match *server {
             ServerCommand { subcommand: Some(command), .. } => server::run(command),
-            ServerCommand { subcommand: None, args } => kybern_roles::server::run(args),
+            ServerCommand { subcommand: None, args, .. } => kybern_roles::server::run(args),
         },
         Command::Agent(args) => kybern_roles::agent::run(*args),
         Command::Dev(command) => kybern_dev_cluster::run(command),

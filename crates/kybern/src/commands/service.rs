@@ -90,7 +90,7 @@ pub fn parse_role_args(command: impl IntoIterator<Item = impl Into<OsString>>) -
     })?;
     match parsed.command {
         Command::Server(server) => match *server {
-            ServerCommand { subcommand: None, args } => Ok(RoleArgs::Server(Box::new(args))),
+            ServerCommand { subcommand: None, args, .. } => Ok(RoleArgs::Server(Box::new(args))),
             _ => bail!("the command must be `server` or `agent`, with its flags"),
         },
         Command::Agent(args) => Ok(RoleArgs::Agent(args)),
