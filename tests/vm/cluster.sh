@@ -128,6 +128,19 @@ YAML
   wait_for wait_until_ready node/guest-2
 }
 
+# Upgrades the runtime in guest 1, unless an earlier scenario has done so.
+install_containerd_2() {
+  local programs program
+  if on 1 test -e /usr/local/bin/containerd; then return; fi
+  programs=$(tests/support/debian-packages.sh forky containerd runc)
+  for program in containerd containerd-shim-runc-v2 runc; do
+    on 1 "install /dev/stdin /usr/local/bin/$program" <"$(PATH=$programs/usr/bin:$programs/usr/sbin command -v $program)"
+  done
+  # shellcheck disable=SC2016
+  on 1 'systemctl stop kybern-agent; kill $(cat /run/kybern/containerd.pid); systemctl start kybern-agent'
+  wait_for expect 'containerd://2.*' field node/guest-1 '{.status.nodeInfo.containerRuntimeVersion}'
+}
+
 delete_workloads() {
   kube delete deployments,pods,services,configmaps,persistentvolumeclaims,runtimeclasses --selector app
 }

@@ -19,8 +19,8 @@ shift
 . "$here/cluster.sh"
 
 # No scenario depends on another. Those that change a guest for good, or need the second one, come last.
-scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs containerd-2 reboot power-cut
-  systemd-driver upgrade purge)
+scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs containerd-2 node-settings
+  reboot power-cut systemd-driver upgrade purge)
 # The image for another architecture lacks the packages that the others need.
 [ "$VM_ARCH" = "$(architecture)" ] || scenarios=(deployment)
 for name; do
@@ -39,7 +39,7 @@ install_tools() {
   . "$here/../support/prerequisites.sh"
   local program
   provide_package "${emulator[0]}" command -v "${emulator[1]}"
-  for program in qemu-utils:qemu-img openssh-client:ssh e2fsprogs:mkfs.ext4 xz-utils:xz mmdebstrap kmod cpio; do
+  for program in qemu-utils:qemu-img openssh-client:ssh e2fsprogs:mkfs.ext4 xz-utils:xz mmdebstrap kmod cpio jq; do
     provide_package "${program%:*}" command -v "${program#*:}"
   done
   provide KUBECTL recent_kubectl

@@ -2,15 +2,9 @@
 # The documented upgrade to containerd 2 keeps containers running, and enables user namespaces and image volumes.
 . "$(dirname "$0")/../cluster.sh"
 
-programs=$(tests/support/debian-packages.sh forky containerd runc)
 start_pod old
 before=$(containers)
-for program in containerd containerd-shim-runc-v2 runc; do
-  on 1 "install /dev/stdin /usr/local/bin/$program" <"$(PATH=$programs/usr/bin:$programs/usr/sbin command -v $program)"
-done
-# shellcheck disable=SC2016
-on 1 'systemctl stop kybern-agent; kill $(cat /run/kybern/containerd.pid); systemctl start kybern-agent'
-wait_for expect 'containerd://2.*' field node/guest-1 '{.status.nodeInfo.containerRuntimeVersion}'
+install_containerd_2
 wait_for expect old in_pod old hostname
 expect "$before" containers
 
