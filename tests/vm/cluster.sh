@@ -134,7 +134,8 @@ install_containerd_2() {
   if on 1 test -e /usr/local/bin/containerd; then return; fi
   programs=$(tests/support/debian-packages.sh forky containerd runc)
   for program in containerd containerd-shim-runc-v2 runc; do
-    on 1 "install /dev/stdin /usr/local/bin/$program" <"$(PATH=$programs/usr/bin:$programs/usr/sbin command -v $program)"
+    on 1 "install /dev/stdin /usr/local/bin/$program" \
+      <"$(PATH=$programs/usr/bin:$programs/usr/sbin command -v $program)"
   done
   # shellcheck disable=SC2016
   on 1 'systemctl stop kybern-agent; kill $(cat /run/kybern/containerd.pid); systemctl start kybern-agent'

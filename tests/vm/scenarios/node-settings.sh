@@ -29,8 +29,10 @@ start_pod swapping 'resources: {requests: {memory: 95Mi}, limits: {memory: 96Mi}
 memory=$(field node/guest-1 '{.status.capacity.memory}')
 swap=$(field node/guest-1 '{.status.nodeInfo.swap.capacity}')
 limit=$(((95 << 10) * swap / ${memory%Ki} & ~4095))
-wait_for summary_has "any(.pods[].containers[].swap; .swapUsageBytes > 4e6 and .swapUsageBytes + .swapAvailableBytes == $limit)"
-summary_has 'all(.node, .pods[], .pods[].containers[]; .swap.swapUsageBytes > 0 and .memory.psi.some.total > 0 and .io.psi)'
+wait_for summary_has "any(.pods[].containers[].swap;
+  .swapUsageBytes > 4e6 and .swapUsageBytes + .swapAvailableBytes == $limit)"
+summary_has 'all(.node, .pods[], .pods[].containers[];
+  .swap.swapUsageBytes > 0 and .memory.psi.some.total > 0 and .io.psi)'
 expect '*pod_swap_usage_bytes{namespace="default",pod="swapping"} [1-9]*' kube get --raw $node/metrics/resource
 expect '*container_pressure_cpu_waiting_seconds_total{container="",id="/",*' kube get --raw $node/metrics/cadvisor
 kube patch pod swapping --subresource resize --patch \
@@ -38,7 +40,8 @@ kube patch pod swapping --subresource resize --patch \
 wait_for expect Infeasible field pod/swapping '{.status.conditions[?(@.type=="PodResizePending")].reason}'
 expect 0 field pod/swapping '{.status.containerStatuses[0].restartCount}'
 
-start_pod best-effort 'volumeMounts: [{name: data, mountPath: /data}]' 'volumes: [{name: data, emptyDir: {medium: Memory}}]'
+start_pod best-effort 'volumeMounts: [{name: data, mountPath: /data}]' \
+  'volumes: [{name: data, emptyDir: {medium: Memory}}]'
 expect 0 in_pod best-effort 'cat /sys/fs/cgroup/memory.swap.max'
 expect '*noswap*' in_pod best-effort 'grep " /data " /proc/mounts'
 expect_failure "can't fork" in_pod best-effort "for i in $(seq -s ' ' 50); do sleep 1d >/dev/null 2>&1 & done"

@@ -169,7 +169,7 @@ impl Housekeeper {
         observations.iter().flat_map(|signals| pressure::thresholds_met(signals, &self.thresholds)).collect()
     }
 
-    /// Removes unused images if they have expired or the disk is filling up, or all of them if `under_pressure` is true.
+    /// Removes unused images if they have expired or the disk is filling up, or all if `under_pressure` is true.
     async fn remove_unused_images(&self, state: &mut HousekeepingState, under_pressure: bool) -> Result<()> {
         let now = self.clock.now();
         let (images, mut in_use) = (self.runtime.images().await?, gc::images_in_use(&*self.runtime).await?);

@@ -99,8 +99,8 @@ fn check_swap(swaps: &str) -> Finding {
     if swaps.lines().count() < 2 {
         return Finding::new("swap", Outcome::Passed, "off");
     }
-    let text =
-        "on: servers and pods become slow when memory is short; run `swapoff -a`, and remove swap from /etc/fstab";
+    let text = "on: servers and pods become slow when memory is short; unless pods need it (--swap-behavior), run \
+                `swapoff -a`, and remove swap from /etc/fstab";
     Finding::new("swap", Outcome::Warning, text)
 }
 
