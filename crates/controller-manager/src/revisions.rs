@@ -47,7 +47,7 @@ pub(crate) struct Revision<'a> {
     pub(crate) item: &'a Item,
     object: ControllerRevision,
     /// The `data` field, which has been moved out of `object`.
-    data: Option<Value>,
+    data: Value,
 }
 
 impl Revision<'_> {
@@ -58,11 +58,11 @@ impl Revision<'_> {
         self.item.object.metadata.label(key).unwrap_or_default()
     }
     fn number(&self) -> i64 {
-        self.object.revision
+        self.object.revision.unwrap_or_default()
     }
     /// Returns the stored template.
     pub(crate) fn template(&self) -> Result<PodTemplateSpec, Error> {
-        let mut template = self.data.as_ref().map_or(Value::Null, |d| d["spec"]["template"].clone());
+        let mut template = self.data["spec"]["template"].clone();
         if let Some(members) = template.as_object_mut() {
             members.remove("$patch");
         }
@@ -111,15 +111,14 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Resul
     }
     let read = |item: &'a Item| {
         let mut object: ControllerRevision = decode(item)?;
-        let data = object.data.take().map(|data| data.0.into());
+        let data = object.data.0.take().into();
         Ok::<_, Error>(Revision { item, object, data })
     };
     let mut revisions = owned.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
     revisions
         .sort_by_key(|r| (r.number(), r.item.object.metadata.creation_timestamp, r.item.object.metadata.name.clone()));
     let data = template_patch(set.template)?;
-    let mut matching_indexes: Vec<usize> =
-        (0..revisions.len()).filter(|i| revisions[*i].data.as_ref() == Some(&data)).collect();
+    let mut matching_indexes: Vec<usize> = (0..revisions.len()).filter(|i| revisions[*i].data == data).collect();
     if matching_indexes.is_empty()
         && let Some(desired_template) = normalize_template(set.template)
     {
@@ -205,8 +204,8 @@ fn create_revision<O: Kind>(view: &View, set: &RevisionedSet<'_>, data: Value, n
             owner_references: Some(vec![controller_reference::<O>(set.owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data.into())),
-        revision: number,
+        data: RawExtension(data.into()),
+        revision: Some(number),
     };
     plan.add_action(create(&revision, None)?);
     Ok(plan)

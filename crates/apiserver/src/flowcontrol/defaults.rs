@@ -164,7 +164,7 @@ mod tests {
     fn requests_are_classified_as_in_kubernetes() {
         let (configurations, schemas) = typed_objects();
         assert!(allocate_seats(configurations, 600).iter().all(|l| l.exempt || l.nominal_seats > 0));
-        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
+        let mut schemas: Vec<Schema> = schemas.into_iter().map(Schema::from_api).collect();
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
         let classify = |user: &str, groups: &[&str], verb: &str, resource: &str, namespace: &str| {
             let request = Attributes {

@@ -46,8 +46,8 @@ struct LevelShares {
 }
 
 impl LevelShares {
-    fn from_api(configuration: PriorityLevelConfiguration) -> Option<Self> {
-        let spec = configuration.spec?;
+    fn from_api(configuration: PriorityLevelConfiguration) -> Self {
+        let spec = configuration.spec;
         let number_or = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
         let mut level = PriorityLevel {
             name: configuration.metadata.name.unwrap_or_default(),
@@ -59,10 +59,10 @@ impl LevelShares {
             let exempt = spec.exempt.unwrap_or_default();
             let (shares, lendable_percent) =
                 (number_or(exempt.nominal_concurrency_shares, 0), number_or(exempt.lendable_percent, 0));
-            return Some(Self { level, shares, lendable_percent, borrowing_limit_percent: None });
+            return Self { level, shares, lendable_percent, borrowing_limit_percent: None };
         }
         let limited = spec.limited.unwrap_or_default();
-        level.queuing = limited.limit_response.filter(|r| r.type_ == "Queue").map(|response| {
+        level.queuing = Some(limited.limit_response).filter(|r| r.type_ == "Queue").map(|response| {
             let queuing = response.queuing.unwrap_or_default();
             let queues = number_or(queuing.queues, 64).max(1);
             Queuing {
@@ -71,18 +71,18 @@ impl LevelShares {
                 queue_length_limit: number_or(queuing.queue_length_limit, 50),
             }
         });
-        Some(Self {
+        Self {
             level,
             shares: number_or(limited.nominal_concurrency_shares, 30),
             lendable_percent: number_or(limited.lendable_percent, 0),
             borrowing_limit_percent: limited.borrowing_limit_percent.and_then(|p| usize::try_from(p).ok()),
-        })
+        }
     }
 }
 
 /// Distributes `capacity` seats among the priority levels.
 pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, capacity: usize) -> Vec<PriorityLevel> {
-    let shares: Vec<LevelShares> = configurations.into_iter().filter_map(LevelShares::from_api).collect();
+    let shares: Vec<LevelShares> = configurations.into_iter().map(LevelShares::from_api).collect();
     let total_shares: usize = shares.iter().map(|level_shares| level_shares.shares).sum::<usize>().max(1);
     let with_seats = |level_shares: LevelShares| {
         let nominal_seats = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);

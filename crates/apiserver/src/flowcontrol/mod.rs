@@ -64,7 +64,7 @@ impl FlowRules {
             }
         }
         let levels = level::allocate_seats(configurations, capacity);
-        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
+        let mut schemas: Vec<Schema> = schemas.into_iter().map(Schema::from_api).collect();
         // Schemas whose priority level does not exist are ignored.
         schemas.retain(|s| levels.iter().any(|l| l.name == s.level));
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));

@@ -32,10 +32,10 @@ pub(super) struct Schema {
 }
 
 impl Schema {
-    /// Converts a FlowSchema. Returns `None` if it has no spec, because it would match nothing.
-    pub(super) fn from_api(schema: FlowSchema) -> Option<Self> {
-        let spec = schema.spec?;
-        Some(Self {
+    /// Converts a FlowSchema.
+    pub(super) fn from_api(schema: FlowSchema) -> Self {
+        let spec = schema.spec;
+        Self {
             sort_key: SortKey {
                 precedence: spec.matching_precedence.unwrap_or(DEFAULT_PRECEDENCE),
                 name: schema.metadata.name.unwrap_or_default(),
@@ -44,7 +44,7 @@ impl Schema {
             level: spec.priority_level_configuration.name,
             distinguisher: spec.distinguisher_method.map(|d| d.type_),
             rules: spec.rules.unwrap_or_default(),
-        })
+        }
     }
 
     /// Returns true if the request matches.
@@ -119,7 +119,7 @@ mod tests {
     fn schema(rules: &Value) -> Schema {
         let object =
             json!({"metadata": {"name": "s"}, "spec": {"priorityLevelConfiguration": {"name": "l"}, "rules": [rules]}});
-        Schema::from_api(from_value(object).expect("a schema")).expect("a spec")
+        Schema::from_api(from_value(object).expect("a schema"))
     }
 
     fn user(name: &str) -> UserInfo {

@@ -36,7 +36,7 @@ fn keys_for_priority_level(delta: &Delta, view: &View) -> Vec<Key> {
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(stored) = context.view.find::<FlowSchema>("", &key.name)? else { return Ok(plan) };
-    let priority_level = stored.spec.as_ref().map(|s| s.priority_level_configuration.name.clone()).unwrap_or_default();
+    let priority_level = stored.spec.priority_level_configuration.name.clone();
     let exists = context.view.get::<PriorityLevelConfiguration>("", &priority_level).is_some();
     let (status, reason, message_suffix) =
         if exists { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
@@ -45,12 +45,12 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     );
     let mut updated = stored.clone();
     let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
-    let index = conditions.iter().position(|c| c.type_.as_deref() == Some(DANGLING));
+    let index = conditions.iter().position(|c| c.type_ == DANGLING);
     let old = index.map(|p| conditions.remove(p)).unwrap_or_default();
     let is_unchanged = old.status.as_deref() == Some(status);
     let last_transition_time = old.last_transition_time.filter(|_| is_unchanged).unwrap_or_else(|| context.time());
     conditions.push(FlowSchemaCondition {
-        type_: Some(DANGLING.into()),
+        type_: DANGLING.into(),
         status: Some(status.into()),
         reason: Some(reason.into()),
         message: Some(message),

@@ -74,7 +74,7 @@ mod tests {
     fn a_volume_in_memory_is_mounted_again_after_a_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let cache = dir.path().join("cache");
-        let source = EmptyDirVolumeSource { medium: Some("Memory".into()), size_limit: None };
+        let source = EmptyDirVolumeSource { medium: Some("Memory".into()), ..Default::default() };
         let set_up = || set_up(&source, &cache, &Pod::default(), Some(2000), 1 << 20).unwrap();
         let mode = || std::fs::metadata(&cache).unwrap().mode() & 0o7777;
         for _ in 0..2 {

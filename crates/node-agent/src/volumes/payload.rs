@@ -89,11 +89,11 @@ mod tests {
     #[test]
     fn items_select_rename_and_set_modes() {
         let data = BTreeMap::from([("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())]);
-        let items = [KeyToPath { key: "a".into(), path: "x/y".into(), mode: Some(0o600) }];
+        let items = [KeyToPath { key: "a".into(), path: "x/y".into(), mode: Some(0o600), user: None }];
         let selected = project_keys(data.clone(), Some(&items), None, false, "configmap").unwrap();
         assert_eq!(selected, Payload::from([("x/y".into(), VolumeFile::new(*b"1", 0o600))]));
         assert_eq!(project_keys(data.clone(), None, None, false, "configmap").unwrap().len(), 2);
-        let missing_items = [KeyToPath { key: "z".into(), path: "z".into(), mode: None }];
+        let missing_items = [KeyToPath { key: "z".into(), path: "z".into(), ..Default::default() }];
         let error =
             |kind: &str| project_keys(data.clone(), Some(&missing_items), None, false, kind).unwrap_err().to_string();
         assert_eq!(error("configmap"), "configmap references non-existent config key: z");

@@ -96,7 +96,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(ownership_changes);
     }
     let set: DaemonSet = decode(item)?;
-    let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
+    let template = set.spec.template.clone();
     let revisioned_set = RevisionedSet {
         owner,
         selector,
@@ -164,7 +164,7 @@ impl<'a> DaemonSetSync<'a> {
     }
 
     fn min_ready_seconds(&self) -> i32 {
-        self.set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
+        self.set.spec.min_ready_seconds.unwrap_or(0)
     }
     fn is_available(&self, pod: &OwnedPod<'_>) -> bool {
         pod.is_available(self.min_ready_seconds(), self.context.now)
@@ -173,11 +173,11 @@ impl<'a> DaemonSetSync<'a> {
         pod.label(HASH_LABEL) == self.hash
     }
     fn uses_rolling_update(&self) -> bool {
-        let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         strategy.and_then(|s| s.type_.as_deref()) != Some("OnDelete")
     }
     fn rolling_update(&self) -> Option<&'a RollingUpdateDaemonSet> {
-        self.set.spec.as_ref()?.update_strategy.as_ref()?.rolling_update.as_ref()
+        self.set.spec.update_strategy.as_ref()?.rolling_update.as_ref()
     }
     /// Returns the number of nodes that should have a pod.
     fn desired_number_scheduled(&self) -> i32 {
@@ -216,7 +216,7 @@ impl<'a> DaemonSetSync<'a> {
     /// Deletes revisions beyond the history limit that no pod uses.
     fn cleanup_history(&self) -> Plan {
         let mut plan = Plan::none();
-        let limit = self.set.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
+        let limit = self.set.spec.revision_history_limit.unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return plan };
         let hashes_in_use: BTreeSet<&str> = self.pods.iter().map(|p| p.label(HASH_LABEL)).collect();
         let is_duplicate = |name: &str| self.history.duplicates().any(|d| d.name() == name);

@@ -134,7 +134,7 @@ impl Rollout<'_> {
     }
 
     fn is_paused(&self) -> bool {
-        self.deployment.spec.as_ref().and_then(|s| s.paused).unwrap_or(false)
+        self.deployment.spec.paused.unwrap_or(false)
     }
 
     /// Returns true if the Deployment's `spec.replicas` has changed since one of its active ReplicaSets was last
@@ -151,9 +151,7 @@ impl Rollout<'_> {
     fn scale_set(&self, set: &DecodedSet<'_>, replicas: i32) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let mut updated = set.object.clone();
-        if let Some(spec) = updated.spec.as_mut() {
-            spec.replicas = Some(replicas);
-        }
+        updated.spec.replicas = Some(replicas);
         annotations::set_replicas_annotations(&mut updated, self.desired_replicas(), self.max_replicas());
         let action: Option<Action> = kybern_reconcile::plan::patch_object(&set.object, &updated, "")?;
         plan.add_action(action);
@@ -176,7 +174,7 @@ impl Rollout<'_> {
     /// Deletes old ReplicaSets beyond the history limit.
     fn cleanup_sets(&self) -> Plan {
         let mut plan = Plan::none();
-        let limit = self.deployment.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
+        let limit = self.deployment.spec.revision_history_limit.unwrap_or(10);
         let mut old_sets: Vec<&DecodedSet<'_>> =
             self.sets.old.iter().filter(|s| s.item.object.metadata.deletion_timestamp.is_none()).collect();
         old_sets.sort_by_key(|s| (s.revision(), s.item.object.metadata.creation_timestamp));

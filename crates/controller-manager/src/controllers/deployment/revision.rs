@@ -45,9 +45,7 @@ impl Rollout<'_> {
         let Some(new) = &self.sets.new else { return Ok(plan) };
         let mut updated = new.object.clone();
         annotations::annotate_new_replica_set(&mut updated, &self.deployment, self.sets.max_old_revision() + 1);
-        if let Some(spec) = updated.spec.as_mut() {
-            spec.min_ready_seconds = self.deployment.spec.as_ref().and_then(|s| s.min_ready_seconds);
-        }
+        updated.spec.min_ready_seconds = self.deployment.spec.min_ready_seconds;
         plan.add_action(patch_object(&new.object, &updated, "")?);
         Ok(plan)
     }
@@ -86,7 +84,7 @@ impl Rollout<'_> {
 
     fn build_new_set(&self, name: &str, replicas: i32) -> Result<ReplicaSet, Error> {
         let hash = template_hash(&self.deployment)?;
-        let spec = self.deployment.spec.clone().unwrap_or_default();
+        let spec = self.deployment.spec.clone();
         let mut template = spec.template;
         let labels = template.metadata.get_or_insert_with(ObjectMeta::default).labels.get_or_insert_with(BTreeMap::new);
         labels.insert(annotations::HASH_LABEL.into(), hash.clone());
@@ -101,12 +99,12 @@ impl Rollout<'_> {
                 owner_references: Some(vec![controller_reference::<Deployment>(&self.item.object)]),
                 ..ObjectMeta::default()
             },
-            spec: Some(ReplicaSetSpec {
+            spec: ReplicaSetSpec {
                 replicas: Some(replicas),
                 min_ready_seconds: spec.min_ready_seconds,
                 selector,
                 template: Some(template),
-            }),
+            },
             status: None,
         };
         annotations::annotate_new_replica_set(&mut set, &self.deployment, self.sets.max_old_revision() + 1);
@@ -132,7 +130,7 @@ fn set_name(deployment: &str, hash: &str) -> String {
 
 /// Returns a short hash of the current template and the collision count.
 fn template_hash(deployment: &Deployment) -> Result<String, Error> {
-    let template = kybern_json::to_value(deployment.spec.as_ref().map(|s| &s.template)).map_err(Error::Encode)?;
+    let template = kybern_json::to_value(&deployment.spec.template).map_err(Error::Encode)?;
     Ok(short_hash(&template, deployment.status.as_ref().and_then(|s| s.collision_count)))
 }
 

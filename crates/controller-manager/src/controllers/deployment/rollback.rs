@@ -56,7 +56,7 @@ impl Rollout<'_> {
         if let Some(labels) = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
             labels.remove(HASH_LABEL);
         }
-        deployment.spec.get_or_insert_default().template = template;
+        deployment.spec.template = template;
         restore_from_replica_set(deployment, &set.object);
         (ROLLED_BACK, format!("Rolled back deployment \"{name}\" to revision {revision}"))
     }

@@ -13,7 +13,7 @@ use kybern_reconcile::plan::Plan;
 impl Rollout<'_> {
     /// Returns `spec.replicas`.
     pub(super) fn desired_replicas(&self) -> i32 {
-        self.deployment.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+        self.deployment.spec.replicas.unwrap_or(1)
     }
     /// Returns by how many pods the Deployment may exceed `spec.replicas`. Percentages are rounded up.
     pub(super) fn max_surge(&self) -> i32 {
@@ -42,7 +42,7 @@ impl Rollout<'_> {
     }
     /// Returns the rolling update parameters, or None if the strategy is Recreate.
     pub(super) fn rolling_update(&self) -> Option<RollingUpdateDeployment> {
-        let strategy = self.deployment.spec.as_ref()?.strategy.clone().unwrap_or_default();
+        let strategy = self.deployment.spec.strategy.clone().unwrap_or_default();
         (strategy.type_.as_deref() != Some("Recreate")).then(|| strategy.rolling_update.unwrap_or_default())
     }
 

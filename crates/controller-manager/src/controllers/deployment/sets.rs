@@ -23,7 +23,7 @@ impl<'a> DecodedSet<'a> {
     }
     /// Returns the desired number of replicas.
     pub(super) fn replicas(&self) -> i32 {
-        self.object.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+        self.object.spec.replicas.unwrap_or(1)
     }
     /// Returns the current number of replicas.
     pub(super) fn current_replicas(&self) -> i32 {
@@ -55,7 +55,7 @@ impl<'a> DecodedSet<'a> {
             && observed_generation >= self.item.object.metadata.generation
     }
     pub(super) fn template(&self) -> Option<&PodTemplateSpec> {
-        self.object.spec.as_ref()?.template.as_ref()
+        self.object.spec.template.as_ref()
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) struct ReplicaSets<'a> {
 impl<'a> ReplicaSets<'a> {
     pub(super) fn partition(deployment: &Deployment, mut all: Vec<DecodedSet<'a>>) -> Self {
         all.sort_by_key(|s| (s.item.object.metadata.creation_timestamp, s.item.object.metadata.name.clone()));
-        let desired_template = deployment.spec.as_ref().map(|s| &s.template);
+        let desired_template = Some(&deployment.spec.template);
         let position = all.iter().position(|s| same_template(s.template(), desired_template)).or_else(|| {
             // An older Kybern release may have stored the same template in a different form, so compare the normalized
             // templates.

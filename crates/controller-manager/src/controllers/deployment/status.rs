@@ -39,7 +39,7 @@ impl Rollout<'_> {
         let mut conditions = status.conditions.take().unwrap_or_default();
         self.set_condition(&mut conditions, self.available_condition(&status));
         if self.progress_deadline().is_none() {
-            conditions.retain(|c| c.type_ != PROGRESSING);
+            conditions.retain(|c| c.type_.as_deref() != Some(PROGRESSING));
         }
         if let Some(condition) = self.progressing_condition(progress, &status, &conditions) {
             self.set_condition(&mut conditions, condition);
@@ -93,7 +93,7 @@ impl Rollout<'_> {
         status: &DeploymentStatus,
         conditions: &[DeploymentCondition],
     ) -> Option<DeploymentCondition> {
-        let current = conditions.iter().find(|c| c.type_ == PROGRESSING);
+        let current = conditions.iter().find(|c| c.type_.as_deref() == Some(PROGRESSING));
         let reason = current.and_then(|c| c.reason.as_deref()).unwrap_or_default();
         // A Deployment without a progress deadline has no Progressing condition.
         self.progress_deadline()?;
@@ -144,7 +144,7 @@ impl Rollout<'_> {
         if self.has_progressed(status) || current.is_none() {
             let mut condition =
                 self.condition(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."));
-            if let Some(current) = current.filter(|c| c.status == "True") {
+            if let Some(current) = current.filter(|c| c.status.as_deref() == Some("True")) {
                 condition.last_transition_time.clone_from(&current.last_transition_time);
             }
             return Some(condition);
@@ -170,7 +170,7 @@ impl Rollout<'_> {
     /// Returns the time at which the progress deadline expires, if a rollout is in progress and that time is still
     /// ahead.
     fn next_progress_deadline(&self, conditions: &[DeploymentCondition]) -> Option<Timestamp> {
-        let current = conditions.iter().find(|c| c.type_ == PROGRESSING)?;
+        let current = conditions.iter().find(|c| c.type_.as_deref() == Some(PROGRESSING))?;
         let reason = current.reason.as_deref().unwrap_or_default();
         let is_in_progress = ![NEW_SET_AVAILABLE, TIMED_OUT].contains(&reason) && !self.is_paused();
         self.condition_deadline(Some(current)).filter(|at| is_in_progress && *at > self.context.now)
@@ -183,7 +183,7 @@ impl Rollout<'_> {
 
     /// Returns `progressDeadlineSeconds`, or None if it is `i32::MAX`, which means no deadline.
     fn progress_deadline(&self) -> Option<Duration> {
-        let seconds = self.deployment.spec.as_ref()?.progress_deadline_seconds.unwrap_or(600);
+        let seconds = self.deployment.spec.progress_deadline_seconds.unwrap_or(600);
         (seconds != i32::MAX).then(|| Duration::from_secs(seconds.max(0).unsigned_abs().into()))
     }
 
@@ -191,15 +191,22 @@ impl Rollout<'_> {
     /// it.
     fn update_replica_failure(&self, conditions: &mut Vec<DeploymentCondition>) {
         let failure = self.sets.new.iter().chain(&self.sets.old).find_map(|set| {
-            set.object.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == REPLICA_FAILURE)
+            set.object
+                .status
+                .as_ref()?
+                .conditions
+                .as_ref()?
+                .iter()
+                .find(|c| c.type_.as_deref() == Some(REPLICA_FAILURE))
         });
         match failure {
             Some(failure) => {
                 let (reason, message) =
                     (failure.reason.clone().unwrap_or_default(), failure.message.clone().unwrap_or_default());
-                self.set_condition(conditions, self.condition(REPLICA_FAILURE, &failure.status, &reason, message));
+                let status = failure.status.as_deref().unwrap_or_default();
+                self.set_condition(conditions, self.condition(REPLICA_FAILURE, status, &reason, message));
             }
-            None => conditions.retain(|c| c.type_ != REPLICA_FAILURE),
+            None => conditions.retain(|c| c.type_.as_deref() != Some(REPLICA_FAILURE)),
         }
     }
 
@@ -217,8 +224,8 @@ impl Rollout<'_> {
 
     fn condition(&self, condition_type: &str, status: &str, reason: &str, message: String) -> DeploymentCondition {
         DeploymentCondition {
-            type_: condition_type.into(),
-            status: status.into(),
+            type_: Some(condition_type.into()),
+            status: Some(status.into()),
             reason: Some(reason.into()),
             message: Some(message),
             last_update_time: Some(self.context.time()),

@@ -69,11 +69,12 @@ fn replica_failure_conditions(
     reason: Option<&str>,
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = old_conditions.unwrap_or_default();
-    let old_condition = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| conditions.remove(i));
+    let old_condition =
+        conditions.iter().position(|c| c.type_.as_deref() == Some(REPLICA_FAILURE)).map(|i| conditions.remove(i));
     if let (Some(message), Some(reason)) = (context.failure, reason) {
         conditions.push(old_condition.unwrap_or_else(|| ReplicaSetCondition {
-            type_: REPLICA_FAILURE.into(),
-            status: "True".into(),
+            type_: Some(REPLICA_FAILURE.into()),
+            status: Some("True".into()),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_transition_time: Some(context.time()),

@@ -31,7 +31,7 @@ pub(super) enum ClaimReadiness {
 
 impl<'a> ClaimManager<'a> {
     fn claim_templates(&self) -> &'a [PersistentVolumeClaim] {
-        self.set.spec.as_ref().and_then(|s| s.volume_claim_templates.as_deref()).unwrap_or_default()
+        self.set.spec.volume_claim_templates.as_deref().unwrap_or_default()
     }
     fn claim_names_with_templates(&self, ordinal: i64) -> impl Iterator<Item = (SmolStr, &'a PersistentVolumeClaim)> {
         let set_name = self.owner.metadata.name.clone();
@@ -68,7 +68,7 @@ impl<'a> ClaimManager<'a> {
     }
 
     fn create_claim(&self, name: &str, template: &PersistentVolumeClaim, ordinal: i64) -> Result<Action, Error> {
-        let selector_labels = self.set.spec.as_ref().and_then(|s| s.selector.match_labels.clone()).unwrap_or_default();
+        let selector_labels = self.set.spec.selector.match_labels.clone().unwrap_or_default();
         let mut labels = template.metadata.labels.clone().unwrap_or_default();
         labels.extend(selector_labels);
         let owner_references =
@@ -151,7 +151,7 @@ impl<'a> ClaimManager<'a> {
         &self,
         select_field: fn(&k8s_openapi::api::apps::v1::StatefulSetPersistentVolumeClaimRetentionPolicy) -> Option<&str>,
     ) -> bool {
-        let policy = self.set.spec.as_ref().and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
+        let policy = self.set.spec.persistent_volume_claim_retention_policy.as_ref();
         policy.and_then(select_field) == Some("Delete")
     }
     fn deletes_claims_on_scale_down(&self) -> bool {

@@ -39,7 +39,7 @@ pub(super) fn claim_name(claim_template: &str, set_name: &str, ordinal: i64) -> 
 
 /// Returns the names of the volumeClaimTemplates.
 pub(super) fn claim_template_names(set: &StatefulSet) -> impl Iterator<Item = &str> {
-    let templates = set.spec.as_ref().and_then(|s| s.volume_claim_templates.as_deref()).unwrap_or_default();
+    let templates = set.spec.volume_claim_templates.as_deref().unwrap_or_default();
     templates.iter().filter_map(|t| t.metadata.name.as_deref())
 }
 
@@ -64,7 +64,7 @@ pub(super) fn new_pod(
     pod.metadata.name = Some(name.to_string());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name.to_string());
-    spec.subdomain = set.spec.as_ref().and_then(|s| s.service_name.clone()).filter(|s| !s.is_empty());
+    spec.subdomain = set.spec.service_name.clone().filter(|s| !s.is_empty());
     let claim_templates: Vec<&str> = claim_template_names(set).collect();
     let mut volumes: Vec<Volume> =
         claim_templates.iter().map(|c| claim_volume(c, &owner.metadata.name, ordinal)).collect();

@@ -96,7 +96,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if !ownership_changes.is_empty() {
         return Ok(ownership_changes);
     }
-    let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
+    let template = set.spec.template.clone();
     let revisioned_set = RevisionedSet {
         owner,
         selector,
@@ -172,10 +172,10 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     fn replicas(&self) -> i32 {
-        self.set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1).max(0)
+        self.set.spec.replicas.unwrap_or(1).max(0)
     }
     fn start_ordinal(&self) -> i64 {
-        let start = self.set.spec.as_ref().and_then(|s| s.ordinals.as_ref()).and_then(|o| o.start);
+        let start = self.set.spec.ordinals.as_ref().and_then(|o| o.start);
         start.unwrap_or(0).max(0).into()
     }
     /// Returns the ordinals that should have a pod.
@@ -188,18 +188,18 @@ impl<'a> StatefulSetSync<'a> {
         self.pods.iter().map(|(o, pod)| (*o, pod)).filter(move |(o, _)| range.contains(o))
     }
     fn min_ready_seconds(&self) -> i32 {
-        self.set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
+        self.set.spec.min_ready_seconds.unwrap_or(0)
     }
     /// Returns true if the pod management policy is OrderedReady.
     fn is_ordered(&self) -> bool {
-        self.set.spec.as_ref().and_then(|s| s.pod_management_policy.as_deref()) != Some("Parallel")
+        self.set.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
     fn uses_rolling_update(&self) -> bool {
-        let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         strategy.and_then(|s| s.type_.as_deref()) != Some("OnDelete")
     }
     fn rolling_update(&self) -> Option<&'a RollingUpdateStatefulSetStrategy> {
-        self.set.spec.as_ref()?.update_strategy.as_ref()?.rolling_update.as_ref()
+        self.set.spec.update_strategy.as_ref()?.rolling_update.as_ref()
     }
     fn partition(&self) -> i64 {
         self.rolling_update().and_then(|r| r.partition).unwrap_or(0).max(0).into()
@@ -215,7 +215,7 @@ impl<'a> StatefulSetSync<'a> {
     /// Deletes the oldest unused revisions, so that no more than `revisionHistoryLimit` of them remain.
     fn truncate_history(&self) -> Plan {
         let mut plan = Plan::none();
-        let limit = self.set.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
+        let limit = self.set.spec.revision_history_limit.unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return plan };
         let mut revisions_in_use: BTreeSet<&str> =
             self.pods.values().map(|pod| pod.label(identity::REVISION_LABEL)).collect();

@@ -64,7 +64,7 @@ impl CsiVolumes {
             let projection = ServiceAccountTokenProjection {
                 audience: Some(token_request.audience.clone()),
                 expiration_seconds: token_request.expiration_seconds,
-                path: String::new(),
+                ..Default::default()
             };
             let token = self.tokens.get(&request.pod, &projection, None, self.clock.now()).await?;
             let expires = time::rfc3339(token.expires_at);
