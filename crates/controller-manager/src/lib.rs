@@ -5,7 +5,7 @@
 //! runs in. Every controller is an API client with its own identity and role.
 //!
 //! Entry points: [`run`] (on the leader, until it loses leadership), [`roles`] (the permissions of each controller) and
-//! [`definitions`]. All three use the same table.
+//! [`definitions`]. All three use the same table. Only the storage version migrator runs beside it.
 //!
 //! Invariants: a plan depends only on the view, the key being reconciled, the key's memory and the time (the autoscaler
 //! and the pod garbage collector also keep their own state); nothing is written while the cluster is converged; nothing
@@ -25,6 +25,7 @@ mod owned_pods;
 mod pod_template;
 mod revisions;
 mod scale;
+mod storage_migration;
 
 #[cfg(test)]
 mod cases;
@@ -46,6 +47,7 @@ use kybern_reconcile::runtime::{PermissionChanges, Runtime, TransportFactory};
 use kybern_reconcile::steady_clock::SteadyClock;
 use std::sync::Arc;
 use std::time::Duration;
+pub use storage_migration::NAME as STORAGE_MIGRATOR;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -194,6 +196,11 @@ pub async fn run(config: Config, cancel: CancellationToken) {
             None
         });
     }
+    if !config.disabled.contains(&STORAGE_MIGRATOR) {
+        let (custom_kinds, aggregated_resources) = (config.custom_kinds.clone(), config.aggregated_resources.clone());
+        let migrator = storage_migration::run(runtime.clone(), custom_kinds, aggregated_resources);
+        tasks.spawn(cancel.clone().run_until_cancelled_owned(migrator));
+    }
     let autoscaler = Autoscaler::new(config.metrics);
     let kind_dependent_controllers = run_kind_dependent_controllers(
         runtime,
@@ -316,5 +323,5 @@ pub fn definitions() -> Vec<ControllerDef> {
 /// Returns the permissions of each controller. The shared informers and the lease use the default ClusterRole
 /// `system:kube-controller-manager` instead.
 pub fn roles() -> Vec<Role> {
-    definitions().iter().map(role).collect()
+    definitions().iter().map(role).chain([storage_migration::role()]).collect()
 }

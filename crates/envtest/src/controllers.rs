@@ -9,8 +9,8 @@ use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::Authority;
 use kybern_controller_manager::metrics::MetricsApi;
 use kybern_controller_manager::{
-    AUTOSCALER, CLUSTER_DNS, CertificateSigner, Config, GATEWAYS, LOAD_BALANCERS, ServiceAccountTokenRequest,
-    definitions,
+    AUTOSCALER, CLUSTER_DNS, CertificateSigner, Config, GATEWAYS, LOAD_BALANCERS, STORAGE_MIGRATOR,
+    ServiceAccountTokenRequest, definitions,
 };
 use kybern_reconcile::metrics::ControllerMetrics;
 use kybern_reconcile::runtime::TransportFactory;
@@ -40,7 +40,7 @@ pub(crate) fn disabled_by_environment() -> Result<Vec<&'static str>> {
         Some("all") => return Ok(NOT_IN_KUBERNETES.to_vec()),
         _ => bail!("{VARIABLE}={} is invalid; set it to none, gc or all", selection.display()),
     };
-    let names = definitions().into_iter().map(|def| def.name);
+    let names = definitions().into_iter().map(|def| def.name).chain([STORAGE_MIGRATOR]);
     Ok(names.filter(|name| !API_SERVER_CONTROLLERS.contains(name) && !selected.contains(name)).collect())
 }
 

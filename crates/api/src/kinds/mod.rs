@@ -28,6 +28,7 @@ mod rbac;
 mod resource;
 mod scheduling;
 mod storage;
+mod storagemigration;
 mod workload;
 
 pub use apiregistration::LOCAL_API_SERVICE;
@@ -61,6 +62,7 @@ static KIND_DEFS: LazyLock<Vec<KindDef>> = LazyLock::new(|| {
         resource::kind_defs(),
         scheduling::kind_defs(),
         storage::kind_defs(),
+        storagemigration::kind_defs(),
     ]
     .concat()
 });

@@ -5,7 +5,7 @@ use super::GROUP;
 use kybern_api::kinds::metrics;
 
 /// The priorities of the built-in groups.
-const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 21] = [
+const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 22] = [
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -26,6 +26,7 @@ const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 21] = [
     ("discovery.k8s.io", 16_200),
     ("resource.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
+    ("storagemigration.k8s.io", 15_800),
     // The group that serves the APIService resource comes before all others.
     (GROUP, i32::MAX),
 ];
