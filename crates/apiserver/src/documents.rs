@@ -7,6 +7,7 @@ use crate::discovery::{self, AGGREGATED_CONTENT_TYPE};
 use crate::openapi::{Document, OpenApi, ServedKind, wants_protobuf};
 use crate::registry::kinds::{Kind, Kinds};
 use crate::request::query::Query;
+use crate::resource_metrics;
 use crate::response::body::Body;
 use crate::response::negotiate::accepts_gzip;
 use crate::response::negotiate::{MediaType, OfferedFormats, ResponseFormat, negotiate};
@@ -103,7 +104,7 @@ fn encode_document(mut body: Value, format: &ResponseFormat) -> Result<Bytes, St
 fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
     let is_local =
         |kind: &Arc<Kind>| kind.def.served.iter().any(|v| services.find(&kind.def.group, &v.version).is_none());
-    kinds.all().into_iter().filter(is_local)
+    kinds.all().into_iter().filter(is_local).filter(move |kind| !resource_metrics::is_replaced(&kind.def, services))
 }
 
 /// Returns a discovery document. `address` is the address of this server for clients outside of pods.

@@ -4,6 +4,7 @@
 //! A request queries the nodes, and their responses are cached for a few seconds. Nodes that do not respond are left
 //! out, as in metrics-server. Only the history of the nodes (`history=true`) is collected in advance.
 
+use crate::aggregation::services::ApiServices;
 use crate::cache::selector::Selector;
 use crate::error::{no_such_path, not_allowed};
 use crate::nodes::summaries::{ResourceUsage, Summary};
@@ -15,6 +16,8 @@ use crate::state::ServerState;
 use crate::storage::Storage;
 use futures::StreamExt;
 use kybern_api::error::Status;
+use kybern_api::kind::KindDef;
+use kybern_api::kinds::metrics::{BETA_VERSION, GROUP};
 use kybern_api::meta::time;
 use kybern_api::object::{Object, ObjectMeta};
 use kybern_json::{Value, json};
@@ -29,7 +32,13 @@ const MAX_CONCURRENT: usize = 64;
 
 /// True for NodeMetrics and PodMetrics, which are not stored.
 pub(crate) fn is_resource_metrics(resource: &Resource) -> bool {
-    resource.def().group == kybern_api::kinds::metrics::GROUP
+    resource.def().group == GROUP
+}
+
+/// True for a metrics kind if the user's own metrics server has replaced the built-in API. This covers `v1` even if that
+/// server lacks it, because clients would prefer `v1` and so bypass the server.
+pub(crate) fn is_replaced(def: &KindDef, services: &ApiServices) -> bool {
+    def.group == GROUP && services.find(GROUP, BETA_VERSION).is_some()
 }
 
 /// Handles a request for the usage of nodes or pods.
@@ -38,6 +47,9 @@ pub(crate) async fn run(
     resource: &Resource,
     auth: &AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
+    if is_replaced(resource.def(), &server.connections.aggregator.services(&server.storage.kinds)) {
+        return Err(no_such_path());
+    }
     let wants_history = resource.def().plural == "nodes" && auth.query.flag("history");
     match auth.verb {
         Verb::Get | Verb::List if wants_history => node_history(server, auth),
@@ -49,7 +61,7 @@ pub(crate) async fn run(
 
 /// Samples the nodes' usage for the console's charts, unless the console or the metrics API is turned off.
 pub(crate) async fn sample_nodes(server: Arc<ServerState>) {
-    let is_served = server.storage.kinds.by_plural(kybern_api::kinds::metrics::GROUP, "nodes").is_some();
+    let is_served = server.storage.kinds.by_plural(GROUP, "nodes").is_some();
     if is_served && server.config.console.is_some() {
         let connections = &server.connections;
         connections.usage_history.sample_periodically(&connections.nodes, server.clock.as_ref()).await;

@@ -8,17 +8,25 @@ use std::sync::Arc;
 
 /// The API group.
 pub const GROUP: &str = "metrics.k8s.io";
-const VERSION: &str = "v1beta1";
+/// The version that Kubernetes v1.37 added. Its fields are those of [`BETA_VERSION`].
+pub const STABLE_VERSION: &str = "v1";
+/// The version that all clients and metrics servers support.
+pub const BETA_VERSION: &str = "v1beta1";
 const VERBS: [&str; 2] = ["get", "list"];
 
-/// Returns the definitions of NodeMetrics and PodMetrics.
+/// Returns the definitions of NodeMetrics and PodMetrics. Each version has its own, because an APIService replaces
+/// a single version.
 pub fn defs() -> Vec<KindDef> {
-    let nodes = KindDefBuilder::new(GROUP, VERSION, "NodeMetrics", "nodes").cluster_scoped();
-    let pods = KindDefBuilder::new(GROUP, VERSION, "PodMetrics", "pods");
-    [nodes, pods].map(|def| def.verbs(&VERBS).columns([name(), age()]).build()).into()
+    [STABLE_VERSION, BETA_VERSION].into_iter().flat_map(defs_in_version).collect()
 }
 
-const PACKAGE: &str = "io.k8s.api.metrics.v1beta1.";
+fn defs_in_version(version: &str) -> [KindDef; 2] {
+    let nodes = KindDefBuilder::new(GROUP, version, "NodeMetrics", "nodes").cluster_scoped();
+    let pods = KindDefBuilder::new(GROUP, version, "PodMetrics", "pods");
+    [nodes, pods].map(|def| def.verbs(&VERBS).columns([name(), age()]).build())
+}
+
+const PACKAGE: &str = "io.k8s.api.metrics.";
 const OBJECT_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
@@ -58,14 +66,14 @@ const DEFINITIONS: [(&str, FieldTypes); 5] = [
 /// Returns the schema definition with this full name if it belongs to the metrics group. The built-in schema table does
 /// not contain these definitions.
 pub fn definition(name: &str) -> Option<Definition> {
-    let kind = name.strip_prefix(PACKAGE)?;
+    let (version, kind) = name.strip_prefix(PACKAGE)?.split_once('.')?;
     let (_, field_types) = DEFINITIONS.iter().find(|(short_name, _)| *short_name == kind)?;
     let field = |(name, notation): &(&str, &str)| Field {
         name: (*name).into(),
-        node: SchemaNode::from_type(parse_type(notation)),
+        node: SchemaNode::from_type(parse_type(version, notation)),
         required: false,
     };
-    let gvk = || GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: kind.into() };
+    let gvk = || GroupVersionKind { group: GROUP.into(), version: version.into(), kind: kind.into() };
     Some(Definition {
         name: name.into(),
         fields: field_types.iter().map(field).collect(),
@@ -76,8 +84,8 @@ pub fn definition(name: &str) -> Option<Definition> {
     })
 }
 
-fn parse_type(notation: &str) -> Type {
-    match definition(&format!("{PACKAGE}{notation}")) {
+fn parse_type(version: &str, notation: &str) -> Type {
+    match definition(&format!("{PACKAGE}{version}.{notation}")) {
         Some(item) => Type::List(Box::new(SchemaNode::from_type(Type::Object(DefinitionRef::Custom(Arc::new(item)))))),
         None => schema::parse_type(notation),
     }

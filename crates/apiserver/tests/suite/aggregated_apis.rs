@@ -290,10 +290,15 @@ async fn installed_metrics_api_replaces_the_built_in_one() {
     register(server, &api_service(name, &extension.ca)).await;
     wait_for_reason(server, name, "Passed").await;
     assert_eq!(send_request(&listener, request("GET", &things_path), "").await.code, 200);
+    let stable_path = "/apis/metrics.k8s.io/v1/nodes";
+    assert_eq!(server.call("GET", stable_path, &no_body()).await.code, 404);
+    let group = server.call("GET", "/apis/metrics.k8s.io", &no_body()).await.json();
+    assert_eq!(group["versions"], json!([{"groupVersion": "metrics.k8s.io/v1beta1", "version": "v1beta1"}]));
     let deleted = server.call("DELETE", &format!("{API_SERVICES}/{name}"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     let nodes = send_request(&listener, request("GET", &format!("{path}/nodes")), "").await;
     assert_eq!((nodes.code, nodes.json()["kind"].as_str()), (200, Some("NodeMetricsList")));
+    assert_eq!(server.call("GET", stable_path, &no_body()).await.json()["apiVersion"], "metrics.k8s.io/v1");
     listener.shut_down().await;
 }
 

@@ -187,8 +187,6 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
         let name = group["name"].as_str().expect("a name");
         let expected = match name {
             "autoscaling" => "v2",
-            // In Kubernetes, this group is served by metrics-server, which offers only v1beta1.
-            "metrics.k8s.io" => "v1beta1",
             _ => "v1",
         };
         assert_eq!(group["preferredVersion"]["version"], expected, "{name}");
@@ -199,8 +197,9 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
         let version_entry =
             |s: &ServedVersion| json!({"groupVersion": format!("{name}/{}", s.version), "version": s.version});
         let defs = kinds::table().iter().cloned().chain(kinds::metrics::defs()).collect::<Vec<_>>();
-        let kind_with_most_versions = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
-        let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(version_entry).collect();
+        let versions = defs.iter().filter(|d| d.group == name).flat_map(|d| &d.served);
+        let mut expected: Vec<Value> = versions.map(version_entry).collect();
+        expected.dedup();
         assert_eq!(group["versions"], json!(expected));
     }
 }

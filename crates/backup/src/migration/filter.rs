@@ -54,6 +54,7 @@ const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
     ("", "configmaps", "kube-system/kubeadm-config"),
     ("", "configmaps", "kube-system/kubelet-config"),
     ("", "services", "kube-system/metrics-server"),
+    ("apiregistration.k8s.io", "apiservices", "v1.metrics.k8s.io"),
     ("apiregistration.k8s.io", "apiservices", "v1beta1.metrics.k8s.io"),
     ("apps", "daemonsets", "kube-flannel/kube-flannel-ds"),
     ("apps", "daemonsets", "kube-system/kube-flannel-ds"),
