@@ -26,6 +26,7 @@ pub mod error;
 pub mod etcd_keys;
 pub mod external;
 pub mod feature_gates;
+pub mod feature_level;
 pub mod ingress;
 pub mod json;
 pub mod kind;

@@ -42,6 +42,9 @@ pub struct Config {
     pub front_proxy: Option<FrontProxy>,
     /// The web page at `/console`. If `None`, the console is turned off.
     pub console: Option<Console>,
+    /// True if new kinds and fields are held back until the cluster's feature level allows them. Default false, for a
+    /// server that never shares its store with an older one.
+    pub follows_feature_level: bool,
 }
 
 /// The identity that the server presents to extension API servers.
@@ -83,6 +86,7 @@ impl Config {
             system_objects: Vec::new(),
             front_proxy: None,
             console: None,
+            follows_feature_level: false,
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::aggregation::openapi::{add_remote_apis_to_index, convertible_spec, fo
 use crate::aggregation::services::ApiServices;
 use crate::discovery::{self, AGGREGATED_CONTENT_TYPE};
 use crate::openapi::{Document, OpenApi, ServedKind, wants_protobuf};
-use crate::registry::kinds::{Kind, Kinds};
+use crate::registry::kinds::Kind;
 use crate::request::query::Query;
 use crate::resource_metrics;
 use crate::response::body::Body;
@@ -13,6 +13,8 @@ use crate::response::negotiate::accepts_gzip;
 use crate::response::negotiate::{MediaType, OfferedFormats, ResponseFormat, negotiate};
 use crate::response::respond::{encode, response};
 use crate::state::ServerState;
+use crate::storage::Storage;
+use crate::storage::api_gate::is_new_kind;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::request::Parts;
@@ -28,7 +30,7 @@ const JSON: &str = "application/json";
 /// Returns the OpenAPI documents for the served kinds.
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
     let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), crd_identity: kind.crd_identity.clone() };
-    let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
+    let kinds = local_kinds(&server.storage, services).map(served).collect();
     OpenApi::new(kinds, server.openapi_cache.clone()).with_remote(server.connections.aggregator.specs(services))
 }
 
@@ -68,7 +70,7 @@ pub(crate) async fn serve(
         }
         return serve_openapi_v3(openapi(server, &services), path.to_owned(), parts).await;
     }
-    let local: Vec<Arc<Kind>> = local_kinds(&server.storage.kinds, &services).collect();
+    let local: Vec<Arc<Kind>> = local_kinds(&server.storage, &services).collect();
     let kinds: Vec<&KindDef> = local.iter().map(|kind| &*kind.def).collect();
     if discovery::wants_aggregated(&header_text(parts, header::ACCEPT)) && matches!(path, "api" | "apis") {
         let mut body = discovery::aggregated(&kinds, path == "api");
@@ -101,10 +103,14 @@ fn encode_document(mut body: Value, format: &ResponseFormat) -> Result<Bytes, St
 }
 
 /// Returns the kinds that this server serves itself, as opposed to those served by extension API servers.
-fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
+fn local_kinds(storage: &Storage, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
     let is_local =
         |kind: &Arc<Kind>| kind.def.served.iter().any(|v| services.find(&kind.def.group, &v.version).is_none());
-    kinds.all().into_iter().filter(is_local).filter(move |kind| !resource_metrics::is_replaced(&kind.def, services))
+    let mut kinds = storage.kinds.all();
+    if !storage.serves_new_apis() {
+        kinds.retain(|kind| !is_new_kind(&kind.def));
+    }
+    kinds.into_iter().filter(is_local).filter(move |kind| !resource_metrics::is_replaced(&kind.def, services))
 }
 
 /// Returns a discovery document. `address` is the address of this server for clients outside of pods.

@@ -127,7 +127,7 @@ impl ApiServer {
             dependencies.store,
             dependencies.kinds,
             dependencies.encryptor,
-            config.ranges,
+            &config,
             clock.clone(),
             &tasks.drain,
         );
@@ -242,6 +242,11 @@ impl ApiServer {
     /// Returns a receiver for the resources of extension API servers, as their discovery documents describe them.
     pub fn aggregated_resources(&self) -> watch::Receiver<Arc<AggregatedResources>> {
         self.0.connections.aggregator.resources()
+    }
+
+    /// Waits until the cluster's feature level allows the kinds and fields that Kubernetes added after v1.36.
+    pub fn wait_for_new_apis(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.storage.wait_for_new_apis())
     }
 
     /// Returns a lister for the objects in this server's caches.

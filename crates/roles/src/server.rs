@@ -455,6 +455,7 @@ fn api_server(
     }
     settings.front_proxy = Some(cert_manager.front_proxy());
     settings.console = config.console.clone();
+    settings.follows_feature_level = true;
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, node_ports: config.node_ports };
     // If the built-in resource metrics API is disabled, users can install another server for it.
     let has_resource_metrics = !config.disabled_components.contains(&Component::ResourceMetrics);

@@ -5,6 +5,7 @@
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::error::Reason;
+use kybern_api::feature_level::{self, DEFAULT_BINDING_PREFIX, FIELD, NAME, NAMESPACE};
 use kybern_client::transport::{APPLY_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::json;
 
@@ -12,13 +13,6 @@ use kybern_json::json;
 pub const HASHED_SERVER_TOKENS: u32 = 2;
 /// The highest level that this version supports.
 pub const MAX_SUPPORTED_LEVEL: u32 = HASHED_SERVER_TOKENS;
-/// The name of the Secret that holds the agreed level. If it is missing, the level is 1. The level is not confidential.
-/// It is in a Secret because a wrong value keeps servers from starting, and only administrators can write Secrets in
-/// this namespace.
-const NAME: &str = "kybern-feature-level";
-const NAMESPACE: &str = "kube-system";
-/// The Secret's only field.
-const FIELD: &str = "level";
 
 fn secrets() -> Resource {
     Resource::new("", "v1", "secrets")
@@ -37,7 +31,7 @@ pub fn selection() -> Selection {
 pub async fn initialize(api: &dyn Transport) -> Result<()> {
     let resource = Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings");
     let bindings = api.list(&resource, &Selection::default()).await?;
-    let is_new = !bindings.items.iter().any(|binding| binding.metadata.name.starts_with("kybern:"));
+    let is_new = !bindings.items.iter().any(|binding| binding.metadata.name.starts_with(DEFAULT_BINDING_PREFIX));
     if is_new && load(api).await? < MAX_SUPPORTED_LEVEL {
         raise(api, MAX_SUPPORTED_LEVEL).await?;
     }
@@ -53,9 +47,7 @@ pub async fn load(api: &dyn Transport) -> Result<u32> {
         Err(status) if status.reason == Reason::NotFound => return Ok(1),
         secret => secret.context("cannot read the cluster's feature level")?,
     };
-    let secret = secret.tree()?;
-    let level = secret["data"][FIELD].as_str().and_then(|level| STANDARD.decode(level).ok());
-    let level = level.and_then(|level| String::from_utf8(level).ok()?.parse().ok());
+    let level = feature_level::parse(&secret.tree()?);
     level.with_context(|| format!("the field {FIELD} of the Secret {NAMESPACE}/{NAME} must be a number"))
 }
 

@@ -8,6 +8,7 @@ use super::priorities::{group_priority, version_priority};
 use super::{GROUP, PLURAL};
 use crate::registry::bootstrap::create_if_missing;
 use crate::storage::Storage;
+use crate::storage::api_gate::is_new_kind;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kinds::{metrics, table};
@@ -33,8 +34,18 @@ type GroupVersion = (String, String);
 
 /// Registers the group versions of built-in kinds.
 pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport, informer: &Informer) {
+    if !storage.serves_new_apis() {
+        register_served(storage, client, informer).await;
+        storage.wait_for_new_apis().await;
+    }
+    register_served(storage, client, informer).await;
+}
+
+async fn register_served(storage: &Storage, client: &dyn Transport, informer: &Informer) {
+    let serves_new_apis = storage.serves_new_apis();
     let served: BTreeSet<GroupVersion> = table()
         .iter()
+        .filter(|def| serves_new_apis || !is_new_kind(def))
         .filter(|def| storage.kinds.by_plural(&def.group, &def.plural).is_some())
         // The APIService group is always served locally. For the metrics group, an installed metrics server creates its
         // own APIService.

@@ -101,7 +101,7 @@ impl ServedKind {
 pub struct DocumentCache {
     /// Keyed by path (v3) or format (v2). Each ETag is the hash of the document's inputs.
     documents: Mutex<HashMap<String, Arc<Document>>>,
-    /// Keyed by `ServedKind::identity` and format. The part that holds all built-in kinds has an empty identity.
+    /// Keyed by `ServedKind::identity` and format. All built-in kinds share one part.
     parts: Mutex<HashMap<(String, Format), Arc<Part>>>,
     /// Held while a document is built, so that it is built only once when many clients request it after the kinds
     /// change.
@@ -140,8 +140,8 @@ impl OpenApi {
             |key: &str, etag: &str| current_keys.contains(key) && etag == to_etag(&current_hashes.get(key));
         self.cache.documents.lock().retain(|key, document| is_current(key, &document.etag));
         let custom = self.kinds.iter().filter(|kind| kind.def.is_custom());
-        let identities: HashSet<String> = custom.map(ServedKind::identity).collect();
-        self.cache.parts.lock().retain(|(identity, _), _| identity.is_empty() || identities.contains(identity));
+        let identities: HashSet<String> = custom.map(ServedKind::identity).chain([self.built_in_identity()]).collect();
+        self.cache.parts.lock().retain(|(identity, _), _| identities.contains(identity));
     }
 
     /// Returns the `/openapi/v2` document as JSON, or as an `openapi.v2.Document` if `is_protobuf` is true.
@@ -167,7 +167,7 @@ impl OpenApi {
         let [built_in, custom_defs] =
             [&built_in, &custom].map(|kinds| kinds.iter().map(|kind| &*kind.def).collect::<Vec<_>>());
         let mut parts = vec![
-            self.get_or_build_part(String::new(), format, || Part::for_built_in(&built_in, format)),
+            self.get_or_build_part(self.built_in_identity(), format, || Part::for_built_in(&built_in, format)),
             Arc::new(Part::for_custom_groups(&built_in, &custom_defs, format)),
         ];
         let part = |kind: &&ServedKind| {
@@ -175,6 +175,11 @@ impl OpenApi {
         };
         parts.extend(custom.iter().map(part));
         parts
+    }
+
+    /// Returns the identity of the part for the built-in kinds, which change with the feature level.
+    fn built_in_identity(&self) -> String {
+        self.kinds.iter().filter(|kind| !kind.def.is_custom()).map(ServedKind::identity).collect()
     }
 
     fn get_or_build_part(&self, identity: String, format: Format, build: impl FnOnce() -> Part) -> Arc<Part> {

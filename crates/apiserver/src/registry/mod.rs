@@ -13,6 +13,7 @@ mod delete;
 pub mod encryption;
 pub(crate) mod field_ownership;
 mod flow_control_defaults;
+mod gated_fields;
 pub mod keys;
 pub mod kinds;
 pub(crate) mod kubernetes_service;

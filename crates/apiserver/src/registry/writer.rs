@@ -126,6 +126,7 @@ impl ObjectWriter<'_> {
         }
         def.strategy.set_creator(obj, &self.auth.attributes.user);
         def.strategy.prepare(&self.strategy_context(), obj, None);
+        self.drop_gated_fields(obj, None).await?;
         self.validate(obj, None)?;
         self.check_escalation(obj, None).await?;
         self.check_parameter_access(obj, None).await?;
@@ -202,7 +203,7 @@ impl ObjectWriter<'_> {
         Err(retry_later())
     }
 
-    async fn update_once(&self, name: &str, mut obj: Value, old: StoredObject) -> Result<WriteAttempt, Status> {
+    async fn update_once(&self, name: &str, mut obj: Value, mut old: StoredObject) -> Result<WriteAttempt, Status> {
         let def = self.resource.def();
         let has_revision_precondition = self.check_preconditions(&obj, &old.object)?;
         metadata::check_name_and_set_namespace(&mut obj, self.namespace, name)?;
@@ -216,6 +217,7 @@ impl ObjectWriter<'_> {
             reset_fields(def, self.subresource, &mut obj, &old.tree);
         }
         def.strategy.prepare(&self.strategy_context(), &mut obj, Some(&old.tree));
+        self.drop_gated_fields(&mut obj, Some(&mut old)).await?;
         self.validate(&obj, Some(&old.tree))?;
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;

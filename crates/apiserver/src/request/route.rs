@@ -7,6 +7,7 @@ use crate::request::authorized::AuthorizedRequest;
 use crate::request::info::Verb;
 use crate::state::ServerState;
 use crate::storage::Storage;
+use crate::storage::api_gate::{held_back_reason, is_new_kind};
 use kybern_api::attributes::Attributes;
 use kybern_api::error::{Reason, Status};
 use std::sync::Arc;
@@ -32,7 +33,23 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
     if !auth.attributes.is_resource() {
         return Ok(Route::NonResource);
     }
-    find_resource(&server.storage, auth).await.map(Route::Resource)
+    let resource = find_resource(&server.storage, auth).await?;
+    if !server.storage.serves_new_apis() && is_new_kind(resource.def()) {
+        Box::pin(check_new_kind(&server.storage, auth)).await?;
+    }
+    Ok(Route::Resource(resource))
+}
+
+/// Checks a request for a kind that the feature level holds back. Cluster components see an empty collection.
+///
+/// # Errors
+/// 404 for other clients, and for requests that could store an object.
+async fn check_new_kind(storage: &Storage, auth: &AuthorizedRequest) -> Result<(), Status> {
+    let stores_object = matches!(auth.verb, Verb::Create | Verb::Update | Verb::Patch);
+    if (auth.in_process && !stores_object) || storage.serves_new_apis_after_barrier().await? {
+        return Ok(());
+    }
+    Err(Status::new(Reason::NotFound, format!("{}: {}", no_such_path().message, held_back_reason())))
 }
 
 /// Returns the extension API server for a request, or `None` if this server handles it.

@@ -1,5 +1,6 @@
 //! This server's access to the stored objects: the store, the caches and read barriers.
 
+pub(crate) mod api_gate;
 mod custom_kinds;
 mod quorum;
 mod recovery;
@@ -7,6 +8,7 @@ mod shared_barrier;
 
 use crate::cache::Caches;
 use crate::cache::window::WindowLimits;
+use crate::config::Config;
 use crate::error::{from_store_error, retry_later};
 use crate::registry::encryption::Encryptor;
 use crate::registry::kinds::Kinds;
@@ -25,6 +27,7 @@ use quorum::QuorumMonitor;
 use recovery::Recovery;
 use shared_barrier::SharedBarrier;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -48,6 +51,8 @@ pub(crate) struct Storage {
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) quorum: Arc<QuorumMonitor>,
     shared_barrier: SharedBarrier,
+    /// True once the feature level allows the new kinds and fields. The level is never lowered.
+    has_new_apis: AtomicBool,
 }
 
 impl Storage {
@@ -56,7 +61,7 @@ impl Storage {
         store: Arc<dyn Store>,
         kinds: Vec<Arc<KindDef>>,
         encryptor: Arc<dyn Encryptor>,
-        ranges: ServiceRanges,
+        config: &Config,
         clock: Arc<dyn Clock>,
         drain: &CancellationToken,
     ) -> Self {
@@ -66,11 +71,12 @@ impl Storage {
             kinds: Arc::new(Kinds::new(kinds, caches.clone(), encryptor, WindowLimits::default())),
             caches,
             custom_kinds: CustomKinds::default(),
-            ranges,
+            ranges: config.ranges,
             quota_cache: QuotaCache::default(),
             recovery: Arc::default(),
             quorum: Arc::new(QuorumMonitor::new(drain.clone())),
             shared_barrier: SharedBarrier::default(),
+            has_new_apis: AtomicBool::new(!config.follows_feature_level),
         }
     }
 

@@ -1,0 +1,22 @@
+//! The Secret in which a cluster records its feature level: the number that versions its stored data.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kybern_json::Value;
+
+/// The name of the Secret. If it is missing, the level is 1. The level is not confidential. It is in a Secret because a
+/// wrong value keeps servers from starting, and only administrators can write Secrets in this namespace.
+pub const NAME: &str = "kybern-feature-level";
+/// The Secret's namespace.
+pub const NAMESPACE: &str = "kube-system";
+/// The Secret's only field.
+pub const FIELD: &str = "level";
+/// The name prefix of Kybern's default ClusterRoleBindings. A cluster without them is new, and gets the highest level.
+pub const DEFAULT_BINDING_PREFIX: &str = "kybern:";
+/// The level from which the kinds and fields that Kubernetes added after v1.36 are served.
+pub const NEW_APIS: u32 = 2;
+
+/// Returns the level in the Secret, or `None` if it is not a number.
+pub fn parse(secret: &Value) -> Option<u32> {
+    let digits = STANDARD.decode(secret["data"][FIELD].as_str()?).ok()?;
+    String::from_utf8(digits).ok()?.parse().ok()
+}
