@@ -48,8 +48,11 @@ pub struct SupportBundleArgs {
 pub struct UpgradeArgs {
     /// The new version: a binary, a .deb file, or a version of the Debian package that the machines' package managers
     /// can install
-    #[arg(long)]
-    pub to: String,
+    #[arg(long, required_unless_present = "finalize")]
+    pub to: Option<String>,
+    /// Install nothing, and only raise the feature level after an upgrade by hand; older servers then refuse to start
+    #[arg(long, conflicts_with_all = ["to", "release_key", "dry_run"])]
+    pub finalize: bool,
     /// The publisher's public key, against which the file's signature is verified [default:
     /// /etc/kybern/release-key.pem]
     #[arg(long, value_name = "FILE")]

@@ -39,6 +39,9 @@ pub fn run(args: &StatusArgs) -> Result<()> {
         };
         let problems = find_problems(&state);
         summarize(&state, &problems).iter().for_each(|line| println!("{line}"));
+        if state.has_quorum && can_raise_level(&connection, &state).await {
+            println!("\nall servers support a higher feature level; enable it with `kybern upgrade --finalize`");
+        }
         if !is_healthy(&state, &problems) {
             bail!("the cluster is not healthy");
         }
@@ -47,6 +50,13 @@ pub fn run(args: &StatusArgs) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Returns true if the cluster's feature level is known to be lower than all members support.
+async fn can_raise_level(connection: &HttpConfig, state: &ClusterState) -> bool {
+    let Ok(api) = HttpTransport::new(connection.clone()) else { return false };
+    let supported_level = state.servers.iter().map(|server| server.entry.level).min().unwrap_or_default();
+    kybern_upgrade::level::load(&api).await.is_ok_and(|level| level < supported_level)
 }
 
 /// Waits until the cluster is healthy and no pod is still starting, or until `timeout` passes. Returns the last state.

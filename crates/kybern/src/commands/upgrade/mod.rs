@@ -1,6 +1,8 @@
 //! `kybern upgrade`: installs a new version on all servers and nodes, one at a time. After an interruption, running it
 //! again resumes the upgrade.
 
+mod finalize;
+
 use super::server;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -50,6 +52,9 @@ pub fn run(args: &UpgradeArgs) -> Result<()> {
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         let upgrade = Upgrade::prepare(args).await?;
+        if args.finalize {
+            return upgrade.finalize().await;
+        }
         if args.dry_run { upgrade.print_plan().await } else { upgrade.run().await }
     })
 }
@@ -181,7 +186,8 @@ struct Upgrade {
 
 impl Upgrade {
     async fn prepare(args: &UpgradeArgs) -> Result<Self> {
-        let release = Release::from_argument(&args.to, args.release_key.as_deref()).await?;
+        let to = args.to.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
+        let release = Release::from_argument(to, args.release_key.as_deref()).await?;
         let connection = args.kubeconfig.connection()?;
         let members = server::send_request(&args.kubeconfig, &ServersRequest::default()).await?;
         let mut urls = connection.servers.clone();
