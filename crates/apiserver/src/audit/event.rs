@@ -31,6 +31,8 @@ pub struct Event {
     pub(super) uri: String,
     pub(super) attributes: Arc<Attributes>,
     pub(super) impersonated_user: Option<Arc<UserInfo>>,
+    /// The verb that allowed a constrained impersonation, or empty.
+    pub(super) impersonation_constraint: String,
     pub(super) source_ips: Vec<IpAddr>,
     pub(super) user_agent: String,
     /// The HTTP status code; 0 until there is a response.
@@ -84,6 +86,11 @@ impl Event {
         self.write_annotations(&mut event, is_truncated);
         event.literal("apiVersion", "audit.k8s.io/v1");
         event.string("auditID", &self.id);
+        if !self.impersonation_constraint.is_empty() {
+            let mut metadata = JsonObjectWriter::new(event.field("authenticationMetadata"));
+            metadata.string("impersonationConstraint", &self.impersonation_constraint);
+            metadata.finish();
+        }
         if let Some(user) = &self.impersonated_user {
             write_user(event.field("impersonatedUser"), user);
         }
@@ -261,6 +268,7 @@ mod tests {
             stage: Stage::ResponseComplete,
             id: "id".into(),
             attributes: Arc::new(attributes),
+            impersonation_constraint: "impersonate:user-info".into(),
             impersonated_user: Some(Arc::new(UserInfo { name: "joe".into(), ..UserInfo::default() })),
             source_ips: vec![IpAddr::from([192, 0, 2, 7]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])],
             user_agent: "ü".repeat(MAX_TEXT_CHARS + 1),
@@ -286,6 +294,7 @@ mod tests {
             "stage": "ResponseComplete", "requestURI": "/apis/apps/v1/namespaces/shop/deployments", "verb": "create",
             "user": {"username": "jane", "uid": "u1", "groups": ["dev", "system:authenticated"],
                 "extra": {"scopes": ["view"]}},
+            "authenticationMetadata": {"impersonationConstraint": "impersonate:user-info"},
             "impersonatedUser": {"username": "joe"},
             "sourceIPs": ["192.0.2.7", "::1"],
             "userAgent": "ü".repeat(MAX_TEXT_CHARS),

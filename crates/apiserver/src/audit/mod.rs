@@ -113,6 +113,7 @@ impl Auditor {
             uri: metadata.uri,
             attributes: Arc::clone(attributes),
             impersonated_user: None,
+            impersonation_constraint: String::new(),
             source_ips: metadata.source_ips,
             user_agent: metadata.user_agent,
             code: 0,
@@ -159,8 +160,9 @@ impl std::fmt::Debug for AuditRecord {
 }
 
 impl AuditRecord {
-    /// Sets the impersonated user.
-    pub(crate) fn set_impersonated_user(&mut self, user: &Arc<UserInfo>) {
+    /// Sets the impersonated user, and the verb that allowed a constrained impersonation.
+    pub(crate) fn set_impersonated_user(&mut self, user: &Arc<UserInfo>, constraint: String) {
+        self.event.impersonation_constraint = constraint;
         if *user != self.event.attributes.user {
             self.event.impersonated_user = Some(Arc::clone(user));
         }

@@ -198,11 +198,11 @@ pub(super) async fn authenticate_caller(
         context.record = server.access.auditor.start_record(metadata, &info.attributes);
     }
     authenticated?;
-    if let Some(user) = server.access.impersonate(&info.attributes.user, &parts.headers).await? {
+    if let Some(impersonation) = server.access.impersonate(&info.attributes, &parts.headers).await? {
         if let Some(record) = &mut context.record {
-            record.set_impersonated_user(&user);
+            record.set_impersonated_user(&impersonation.user, impersonation.constraint);
         }
-        info.set_user(user);
+        info.set_user(impersonation.user);
     }
     Ok(Caller { user_agent: agent.to_owned(), term: 0, in_process: false, audit_details: details })
 }

@@ -1,9 +1,15 @@
 //! Handles the `Impersonate-*` headers. Each impersonated attribute is authorized separately.
+//!
+//! The constrained modes are tried first, then the verb `impersonate`, which allows every request.
 
-use super::Access;
+mod constrained;
+
+use super::{Access, forbidden};
+use constrained::Mode;
 use http::HeaderMap;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
+use kybern_rbac::Decision;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,22 +24,60 @@ const AUTHENTICATED_GROUP: &str = "system:authenticated";
 const ANONYMOUS_USER: &str = "system:anonymous";
 const UNAUTHENTICATED_GROUP: &str = "system:unauthenticated";
 
+/// An impersonation that has been authorized.
+pub(crate) struct Impersonation {
+    /// The impersonated user.
+    pub(crate) user: Arc<UserInfo>,
+    /// The verb that allowed it, such as `impersonate:user-info`. Empty for unconstrained impersonation.
+    pub(crate) constraint: String,
+}
+
 impl Access {
-    /// Returns the user that the impersonation headers specify, or `None` if the caller impersonates nobody.
+    /// Authorizes the impersonation that the headers ask for. Returns `None` if the caller impersonates nobody.
     ///
     /// # Errors
     /// 400 if groups, a UID or extra fields are requested without a user; 403 if the caller lacks permission.
     pub(crate) async fn impersonate(
         &self,
-        caller: &Arc<UserInfo>,
+        request: &Attributes,
         headers: &HeaderMap,
-    ) -> Result<Option<Arc<UserInfo>>, Status> {
+    ) -> Result<Option<Impersonation>, Status> {
         let Some(target) = requested_user(headers)? else { return Ok(None) };
-        let requests = impersonation_requests(caller, &target);
-        for attributes in &requests {
-            self.check_access(attributes).await?;
+        if let Ok(impersonation) = Box::pin(self.try_each_mode(request, &target)).await {
+            return Ok(Some(impersonation));
         }
-        Ok(Some(Arc::new(add_implied_groups(target))))
+        // The permission may just have been granted through another server.
+        self.storage.cache_barrier().await?;
+        Box::pin(self.try_each_mode(request, &target)).await.map(Some)
+    }
+
+    /// Returns the first impersonation that is allowed. If the caller has half of a constrained mode's permissions, the
+    /// error names the other half.
+    async fn try_each_mode(&self, request: &Attributes, target: &UserInfo) -> Result<Impersonation, Status> {
+        let mut partial_denial = None;
+        for mode in Mode::applicable(&request.user, target) {
+            let action = self.require_all(&[mode.action_request(request)]).await;
+            let identity = self.require_all(&mode.identity_requests(&request.user, target)).await;
+            match (action, identity) {
+                (Ok(()), Ok(())) => return Ok(mode.impersonation(target.clone())),
+                (Ok(()), Err(denial)) | (Err(denial), Ok(())) => partial_denial = partial_denial.or(Some(denial)),
+                (Err(_), Err(_)) => {}
+            }
+        }
+        let unconstrained = self.require_all(&impersonation_requests(&request.user, target)).await;
+        unconstrained.map_err(|denial| partial_denial.unwrap_or(denial))?;
+        Ok(Impersonation { user: Arc::new(add_implied_groups(target.clone())), constraint: String::new() })
+    }
+
+    async fn require_all(&self, requests: &[Attributes]) -> Result<(), Status> {
+        for request in requests {
+            match self.authorize(request).await {
+                Decision::Allow(_) => {}
+                Decision::Deny(reason) | Decision::NoOpinion(reason) => return Err(forbidden(request, &reason)),
+                Decision::Pending => return Err(forbidden(request, "")),
+            }
+        }
+        Ok(())
     }
 }
 
