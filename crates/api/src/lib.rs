@@ -47,3 +47,4 @@ pub mod table_cells;
 pub mod template;
 pub mod tree;
 pub mod validate;
+pub mod zpages;

@@ -1,6 +1,7 @@
 //! The configuration of a server.
 
 use crate::registry::ranges::ServiceRanges;
+use kybern_api::zpages::SharedFlags;
 use kybern_authn::tls::Identity;
 use kybern_console::Console;
 use std::net::SocketAddr;
@@ -45,6 +46,8 @@ pub struct Config {
     /// True if new kinds and fields are held back until the cluster's feature level allows them. Default false, for a
     /// server that never shares its store with an older one.
     pub follows_feature_level: bool,
+    /// The flags that `/flagz` shows.
+    pub flags: SharedFlags,
 }
 
 /// The identity that the server presents to extension API servers.
@@ -87,6 +90,7 @@ impl Config {
             front_proxy: None,
             console: None,
             follows_feature_level: false,
+            flags: SharedFlags::default(),
         }
     }
 }

@@ -130,10 +130,21 @@ fn discovery_body(kinds: &[&KindDef], services: &ApiServices, address: SocketAdd
 
 /// Returns the document at `/`, which lists the server's paths.
 fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
-    let mut paths: Vec<String> =
-        ["/api", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"]
-            .map(str::to_owned)
-            .into();
+    let mut paths: Vec<String> = [
+        "/api",
+        "/apis",
+        "/flagz",
+        "/healthz",
+        "/livez",
+        "/metrics",
+        "/openapi/v2",
+        "/openapi/v3",
+        "/readyz",
+        "/statusz",
+        "/version",
+    ]
+    .map(str::to_owned)
+    .into();
     for (group, version) in discovery::group_versions(kinds) {
         if group.is_empty() {
             paths.push(format!("/api/{version}"));
@@ -234,7 +245,7 @@ fn etag_matches(parts: &Parts, etag: &str) -> bool {
 }
 
 /// Returns all values of a header, joined with commas.
-fn header_text(parts: &Parts, name: header::HeaderName) -> String {
+pub(crate) fn header_text(parts: &Parts, name: header::HeaderName) -> String {
     parts.headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).collect::<Vec<_>>().join(",")
 }
 

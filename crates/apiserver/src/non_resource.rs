@@ -8,14 +8,21 @@ use crate::response::respond;
 use crate::state::ServerState;
 use crate::{documents, health};
 use http::request::Parts;
-use http::{HeaderMap, Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode, header};
 use kybern_api::error::{Reason, Status};
+use kybern_api::zpages::{SharedFlags, ZPages};
 use kybern_json::json;
 
 /// The version of Kubernetes that the API follows, as `/version` reports it.
 pub const KUBERNETES_VERSION: &str = kybern_api::release::SERVER_VERSION;
 /// The major version, the minor version and the full version string.
 const VERSION: (&str, &str, &str) = ("1", kybern_api::release::MINOR, KUBERNETES_VERSION);
+
+/// Returns the server's `/statusz` and `/flagz`.
+pub(crate) fn zpages(flags: SharedFlags, start_time: jiff::Timestamp) -> ZPages {
+    let paths = &["/flagz", "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"];
+    ZPages { component: "kube-apiserver", version: KUBERNETES_VERSION, paths, start_time, flags }
+}
 
 /// Serves a non-resource request.
 pub(crate) async fn serve(
@@ -56,6 +63,9 @@ async fn route(
     }
     if let Some(response) = health::serve(server, path, &auth.query).await {
         return Some(Ok(response));
+    }
+    if let Some(page) = server.zpages.render(path, &documents::header_text(parts, header::ACCEPT), server.clock.now()) {
+        return Some(page.map(|page| respond::response(StatusCode::OK, page.content_type, Body::full(page.body))));
     }
     if let Some(response) = serve_issuer(server, path).transpose() {
         return Some(response);

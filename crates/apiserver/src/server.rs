@@ -13,6 +13,7 @@ use crate::listeners::http::handle;
 use crate::listeners::local::LocalTransport;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
+use crate::non_resource;
 use crate::path_handler::PathHandler;
 use crate::registry::bootstrap::create_system_objects;
 use crate::registry::custom_resources::DefinitionWatcher;
@@ -145,6 +146,7 @@ impl ApiServer {
         let webhook_client = WebhookClient::new(connections.network.clone(), clock.clone(), tasks.clone());
         let converter = Arc::new(Converter::new(webhook_client.clone(), dependencies.ids.clone()));
         let server = Self(Arc::new(ServerState {
+            zpages: non_resource::zpages(config.flags.clone(), clock.now()),
             config,
             clock,
             ids: dependencies.ids,

@@ -19,6 +19,7 @@ use crate::storage::Storage;
 use crate::tasks::Tasks;
 use crate::webhook_client::WebhookClient;
 use kybern_api::environment::{Clock, IdGenerator};
+use kybern_api::zpages::ZPages;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -40,6 +41,7 @@ pub(crate) struct ServerState {
     pub(crate) path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
     pub(crate) health_checks: Vec<(&'static str, HealthStatus)>,
     pub(crate) metrics: Metrics,
+    pub(crate) zpages: ZPages,
     /// The cache of the OpenAPI documents that have been built.
     pub(crate) openapi_cache: Arc<DocumentCache>,
     pub(crate) tasks: Tasks,

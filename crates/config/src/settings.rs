@@ -70,6 +70,15 @@ pub struct Setting {
     pub is_secret: bool,
 }
 
+impl Setting {
+    /// Returns the key and the value for `/flagz`. Secrets are hidden, and so are URLs that may contain credentials.
+    pub fn to_public_flag(&self) -> (String, String) {
+        let is_hidden = |value: &str| self.is_secret || (value.contains("://") && value.contains(['@', '?']));
+        let values = self.values.iter().map(|value| if is_hidden(value) { "CLASSIFIED" } else { value.as_str() });
+        (self.key.clone(), values.collect::<Vec<_>>().join(","))
+    }
+}
+
 /// All settings of a server or an agent.
 #[derive(Debug, Clone)]
 pub struct RoleSettings {
@@ -277,6 +286,16 @@ fn first_line(error: &clap::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn public_flags_have_no_secrets() {
+        let line = "kybern server --config /nonexistent --token hunter2 --agent-token hunter2 --tls-san a --tls-san b \
+                    --otlp-endpoint https://me:hunter2@example.com";
+        let role = RoleSettings::read(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).unwrap();
+        let flags: BTreeMap<String, String> = role.settings.iter().map(Setting::to_public_flag).collect();
+        assert_eq!(["token", "tls-san", "debug"].map(|key| flags[key].as_str()), ["CLASSIFIED", "a,b", "false"]);
+        assert!(!format!("{flags:?}").contains("hunter2"), "{flags:?}");
+    }
 
     fn read(config: &Path, flags: &[&str]) -> RoleSettings {
         let config = ["--config".into(), config.as_os_str().to_owned()];

@@ -7,6 +7,7 @@ use crate::kubelet_settings::KubeletSettings;
 use crate::node::pressure::Thresholds;
 use crate::resource_managers::settings::ResourceManagerSettings;
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::zpages::SharedFlags;
 use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
 use std::collections::BTreeMap;
@@ -101,6 +102,8 @@ pub struct Config {
     pub ingress: Option<kybern_ingress::Config>,
     /// The listen address of the kubelet's HTTPS API. None disables the API.
     pub kubelet_address: Option<SocketAddr>,
+    /// The flags that `/flagz` shows.
+    pub flags: SharedFlags,
     /// The listen address of kube-proxy's health check. None disables the health check.
     pub proxy_healthz_address: Option<SocketAddr>,
 }
@@ -147,6 +150,7 @@ impl Config {
             share_images: true,
             ingress: None,
             kubelet_address: None,
+            flags: SharedFlags::default(),
             proxy_healthz_address: None,
         }
     }

@@ -4,6 +4,7 @@ use super::reload::Reloader;
 use anyhow::{Context, Result, bail};
 use kybern_api::environment::SystemIdGenerator;
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::zpages::SharedFlags;
 use kybern_authn::join::JoinToken;
 use kybern_authn::pki;
 use kybern_authn::tls;
@@ -59,12 +60,14 @@ pub fn run(args: AgentArgs) -> Result<()> {
         settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         tls::provider().as_ref().clone().install_default().ok();
         let stop = super::shutdown_token()?;
-        tokio::spawn(update_settings(args, Reloader::start()?, telemetry.log_level.clone(), stop.clone()));
+        let reloader = Reloader::start()?;
+        let flags = reloader.flags.clone();
+        tokio::spawn(update_settings(args, reloader, telemetry.log_level.clone(), stop.clone()));
         if let Err(error) = record_run_entries(&settings.run_dir) {
             tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");
         }
         let upgrader = HostUpgrader::start("agent", &settings.data_dir, stop.clone())?;
-        let result = run_agent(settings, upgrader.clone(), stop).await;
+        let result = run_agent(settings, flags, upgrader.clone(), stop).await;
         upgrader.record_exit(&result);
         result
     });
@@ -104,7 +107,12 @@ async fn update_settings(args: AgentArgs, mut reloader: Reloader, log_level: Log
     }
 }
 
-async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: CancellationToken) -> Result<()> {
+async fn run_agent(
+    settings: AgentConfig,
+    flags: SharedFlags,
+    upgrader: HostUpgrader,
+    stop: CancellationToken,
+) -> Result<()> {
     let address = settings.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
     let token = settings.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
     let join = JoinConfig {
@@ -118,7 +126,8 @@ async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: Cancella
         service_cidrs: settings.service_cidr,
         backend: Backend::default(),
     };
-    let config = node_agent_config(&settings)?;
+    let mut config = node_agent_config(&settings)?;
+    config.flags = flags;
     let agent = Agent::new(
         config,
         join,

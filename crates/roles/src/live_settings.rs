@@ -6,6 +6,7 @@ use super::reload::Reloader;
 use super::server::certificate_config;
 use super::snapshots::{SnapshotScheduler, SnapshotSource};
 use anyhow::Result;
+use kybern_api::zpages::SharedFlags;
 use kybern_client::transport::Transport;
 use kybern_config::cli::ServerArgs;
 use kybern_config::{ServerConfig, SnapshotConfig};
@@ -22,6 +23,8 @@ pub(super) struct LiveSettings {
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
     /// The settings for scheduled snapshots. None if they are turned off.
     pub(super) snapshots: watch::Receiver<Option<SnapshotConfig>>,
+    /// All settings in use, for `/flagz`.
+    pub(super) flags: SharedFlags,
 }
 
 /// Updates the settings after each request to reload the configuration.
@@ -63,7 +66,11 @@ impl SettingsUpdater {
 
     /// Returns the current settings.
     pub(super) fn settings(&self) -> LiveSettings {
-        LiveSettings { scheduler: self.targets.scheduler.subscribe(), snapshots: self.targets.snapshots.subscribe() }
+        LiveSettings {
+            scheduler: self.targets.scheduler.subscribe(),
+            snapshots: self.targets.snapshots.subscribe(),
+            flags: self.reloader.flags.clone(),
+        }
     }
 
     /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.

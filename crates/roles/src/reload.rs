@@ -1,8 +1,9 @@
 //! Reloads the configuration of a running service after SIGHUP, which `systemctl reload` sends.
 
 use anyhow::Result;
+use kybern_api::zpages::SharedFlags;
 use kybern_config::data_dir::record_owned_entries;
-use kybern_config::settings::{RoleSettings, SettingsRecord, after_reload, changed_settings};
+use kybern_config::settings::{RoleSettings, Setting, SettingsRecord, after_reload, changed_settings};
 use kybern_supervise::catch_unwind;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -10,6 +11,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(super) struct Reloader {
     requests: Signal,
     active_settings: SettingsRecord,
+    /// The settings in use, for `/flagz`.
+    pub(super) flags: SharedFlags,
 }
 
 impl Reloader {
@@ -26,13 +29,19 @@ impl Reloader {
         }
         let active_settings = settings.to_record();
         settings.save_record(&active_settings);
-        Ok(Self { requests, active_settings })
+        let flags = SharedFlags::default();
+        flags.update(settings.settings.iter().map(Setting::to_public_flag));
+        Ok(Self { requests, active_settings, flags })
     }
 
     /// Returns a reloader that does not read the command line of this process.
     #[cfg(test)]
     pub(super) fn detached() -> Self {
-        Self { requests: signal(SignalKind::user_defined1()).unwrap(), active_settings: SettingsRecord::default() }
+        Self {
+            requests: signal(SignalKind::user_defined1()).unwrap(),
+            active_settings: SettingsRecord::default(),
+            flags: SharedFlags::default(),
+        }
     }
 
     /// Waits for the next reload request.
@@ -65,6 +74,8 @@ impl Reloader {
                 keys_needing_restart.push(change.key);
             }
         }
+        let reloaded = new_settings.settings.iter().filter(|setting| reloaded_keys.contains(&setting.key));
+        self.flags.update(reloaded.map(Setting::to_public_flag));
         tracing::info!(changed = reloaded_keys.join(", "), "reloaded the configuration");
         if !keys_needing_restart.is_empty() {
             tracing::warn!("restart the service to change these settings: {}", keys_needing_restart.join(", "));

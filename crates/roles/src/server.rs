@@ -15,6 +15,7 @@ use super::{bootstrap, external, process_metrics, startup, supervise, vip, witne
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
+use kybern_api::zpages::SharedFlags;
 use kybern_apiserver::audit::{Audit, FanoutSink, Log, Policy, Sink, Webhook};
 use kybern_apiserver::nodes::peers::GrpcPeers;
 use kybern_apiserver::{ApiServer, Dependencies, HealthStatus, PathHandler};
@@ -178,7 +179,8 @@ impl Server {
             clock,
             server: config.name.clone(),
         });
-        let observability = Observability { metrics, audit: audit.to_audit(), checks };
+        let observability =
+            Observability { metrics, audit: audit.to_audit(), checks, flags: live_settings.flags.clone() };
         let join_handler = Arc::new(JoinHandler::new(cert_manager.clone(), &store));
         let snapshot_settings = live_settings.snapshots.clone();
         let overview_handler =
@@ -425,11 +427,12 @@ impl AuditOutputs {
     }
 }
 
-/// Metrics, audit log and health checks.
+/// Metrics, audit log, health checks and flags.
 struct Observability {
     metrics: Registry,
     audit: Option<Audit>,
     checks: Vec<(&'static str, HealthStatus)>,
+    flags: SharedFlags,
 }
 
 fn api_server(
@@ -456,6 +459,7 @@ fn api_server(
     settings.front_proxy = Some(cert_manager.front_proxy());
     settings.console = config.console.clone();
     settings.follows_feature_level = true;
+    settings.flags = observability.flags;
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, node_ports: config.node_ports };
     // If the built-in resource metrics API is disabled, users can install another server for it.
     let has_resource_metrics = !config.disabled_components.contains(&Component::ResourceMetrics);

@@ -36,7 +36,7 @@ impl UpgradeHandler {
     async fn forward_to_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
         let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
         let nodes = self.nodes.get().ok_or_else(|| unavailable("the server is still starting".into()))?;
-        let request = Http { method: "POST".into(), path: HOST_PATH.into(), body };
+        let request = Http { method: "POST".into(), path: HOST_PATH.into(), body, ..Http::default() };
         let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
         let mut response = Vec::new();
         while let Some(data) = channel.receiver.recv().await.map_err(|error| unavailable(error.to_string()))? {

@@ -49,3 +49,4 @@ mod webhooks;
 mod websocket_watches;
 mod write_rules;
 mod writes;
+mod zpages;

@@ -323,6 +323,7 @@ impl Agent {
             probe_metrics: self.probe_metrics.clone(),
             sync_loop: self.sync_loop.clone(),
             health_metrics: Arc::default(),
+            zpages: crate::stream::zpages(self.config.flags.clone(), self.clock.now()),
             host_handler: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());

@@ -22,8 +22,10 @@ use std::sync::Arc;
 const CONTAINER_LOGS: &str = "/containerLogs/";
 /// Maps path prefixes to subresources of `nodes`, in the order in which the kubelet checks them. Permission for any one
 /// of a path's subresources is enough.
-static SUBRESOURCES: [(&str, &[&str]); 8] = [
+static SUBRESOURCES: [(&str, &[&str]); 10] = [
     ("/configz", &["configz", "proxy"]),
+    ("/flagz", &["configz", "proxy"]),
+    ("/statusz", &["statusz"]),
     ("/healthz", &["healthz", "proxy"]),
     ("/pods", &["pods", "proxy"]),
     ("/runningpods", &["pods", "proxy"]),
@@ -57,7 +59,7 @@ impl RequestHandler {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
         let result = match parse_target(&request.method, &request.uri) {
-            Ok(target) => self.handlers.clone().serve_local_request(target).await,
+            Ok(target) => self.handlers.clone().serve_local_request(with_accept(target, &request.headers)).await,
             Err(status) => Err(status),
         };
         match result {
@@ -90,6 +92,14 @@ impl RequestHandler {
             format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{subresource_list}])\n");
         Some(text_reply(StatusCode::FORBIDDEN, text))
     }
+}
+
+/// Passes the client's Accept header on to the handler.
+fn with_accept(mut target: StreamTarget, headers: &HeaderMap) -> StreamTarget {
+    if let (StreamTarget::Http(request), Some(accept)) = (&mut target, headers.get("accept")) {
+        request.accept = accept.to_str().unwrap_or_default().into();
+    }
+    target
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {

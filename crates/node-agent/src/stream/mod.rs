@@ -34,6 +34,7 @@ use crate::volumes::csi::CsiVolumes;
 use bytes::Bytes;
 use kybern_api::environment::Clock;
 use kybern_api::error::{Reason, Status};
+use kybern_api::zpages::{SharedFlags, ZPages};
 use kybern_node_images::content_store::ContentStore;
 use kybern_node_network::netcheck::{self, NetCheck};
 use kybern_stream::mux::Channel;
@@ -110,6 +111,8 @@ pub struct StreamHandlers {
     pub sync_loop: Arc<SyncLoopHeartbeat>,
     /// The results of the health checks.
     pub health_metrics: Arc<HealthCheckMetrics>,
+    /// `/statusz` and `/flagz`.
+    pub zpages: ZPages,
     /// Handles requests about the `kybern` binary on this host.
     pub host_handler: Option<Arc<dyn HostHandler>>,
 }
@@ -212,11 +215,22 @@ async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Resul
     host_handler.handle(request.body.clone()).await
 }
 
+/// Returns the node's `/statusz` and `/flagz`.
+pub(crate) fn zpages(flags: SharedFlags, start_time: jiff::Timestamp) -> ZPages {
+    let paths = &["/configz", "/flagz", "/healthz", "/metrics", "/statusz"];
+    ZPages { component: "kubelet", version: kybern_api::release::VERSION, paths, start_time, flags }
+}
+
 /// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
 async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     if let Some((code, text)) = healthz::respond(&handlers.sync_loop, &handlers.health_metrics, path, query).await {
         return send_body(pending_channel.accept(code, "text/plain; charset=utf-8"), text.into()).await;
+    }
+    match handlers.zpages.render(path, &request.accept, handlers.clock.now()) {
+        Some(Ok(page)) => return send_body(pending_channel.accept(200, page.content_type), page.body.into()).await,
+        Some(Err(status)) => return pending_channel.reject(&status),
+        None => {}
     }
     let (content_type, body): (&str, Bytes) = match path {
         "/configz" => {

@@ -104,7 +104,11 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
     ("system:discovery", DISCOVERY),
     (
         "system:monitoring",
-        &[(NON_RESOURCE_URLS, "/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*", "get")],
+        &[(
+            NON_RESOURCE_URLS,
+            "/flagz /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/* /statusz",
+            "get",
+        )],
     ),
     (
         "system:basic-user",
@@ -124,6 +128,7 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
             ("core", "nodes", "get list watch"),
             ("core", "nodes", "proxy"),
             ("core", "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats", "*"),
+            ("core", "nodes/statusz", "get"),
         ],
     ),
     (
