@@ -6,9 +6,10 @@
 use crate::registry::writer::{ObjectWriter, StoredObject};
 use crate::storage::api_gate::held_back_reason;
 use kybern_api::error::Status;
-use kybern_api::kind::KindDef;
+use kybern_api::kind::{Causes, KindDef};
 use kybern_api::schema::{self, SchemaNode};
 use kybern_api::tree;
+use kybern_api::validate::Field;
 use kybern_json::{Map, Value};
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -62,7 +63,7 @@ impl ObjectWriter<'_> {
     /// Drops the gated fields from `obj`, unless the feature level allows them.
     ///
     /// # Errors
-    /// 500 if the level or the stored object cannot be read.
+    /// 422 for a value that an older server rejects; 500 if the level or the stored object cannot be read.
     pub(super) async fn drop_gated_fields(
         &self,
         obj: &mut Value,
@@ -74,8 +75,12 @@ impl ObjectWriter<'_> {
         }
         let Some(node) = def.stored_version().node() else { return Ok(()) };
         let mut found = find(&node, obj);
-        if found.is_empty() || storage.serves_new_apis_after_barrier().await? {
+        let gated_values = gated_values(def, obj);
+        if (found.is_empty() && gated_values.is_empty()) || storage.serves_new_apis_after_barrier().await? {
             return Ok(());
+        }
+        if !gated_values.is_empty() {
+            return Err(Status::invalid(&def.group, &def.kind, tree::text(obj, "metadata.name"), gated_values));
         }
         if let Some(old) = old {
             let stored = old.object.tree().map_err(|error| Status::internal(error.to_string()))?;
@@ -89,6 +94,15 @@ impl ObjectWriter<'_> {
         self.auth.warn(remove_all(def, obj, &found));
         Ok(())
     }
+}
+
+/// Returns the values with which a server at level 1 would reject every update of the object.
+fn gated_values(def: &KindDef, obj: &Value) -> Causes {
+    let mut causes = Causes::new();
+    if def.kind == "HorizontalPodAutoscaler" && tree::int(obj, "spec.minReplicas") == Some(0) {
+        Field::root(obj).field("spec").field("minReplicas").invalid(&held_back_reason(), &mut causes);
+    }
+    causes
 }
 
 /// Returns the gated fields in `value`.
