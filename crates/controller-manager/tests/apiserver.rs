@@ -1,6 +1,7 @@
 //! Runs all controllers against the real API server with an in-memory store, to check that their writes are valid and
 //! allowed. Each controller has only the permissions of its own role.
 
+mod storage_migration;
 mod volumes;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
@@ -26,6 +27,7 @@ use kybern_client::write::{ObjectPath, Writer};
 use kybern_controller_manager::metrics::NoMetrics;
 use kybern_controller_manager::{CertificateSigner, Config, NAME, roles, run};
 use kybern_json::{Value, json};
+use kybern_reconcile::runtime::TransportFactory;
 use kybern_testkit::rbac::UnionAuthorizer;
 use kybern_testkit::rbac::bootstrap::{ControllerRole, objects};
 use kybern_testkit::{Builder, TestServer};
@@ -63,6 +65,7 @@ struct Cluster {
     clock: Arc<CountingClock>,
     writer: Writer,
     informers: SharedInformerFactory,
+    cancel: CancellationToken,
     _stop: DropGuard,
 }
 
@@ -96,6 +99,11 @@ fn collection_path(object: &Value) -> String {
 
 impl Cluster {
     async fn start() -> Self {
+        let cluster = Self::without_controllers().await;
+        cluster.run_controllers(cluster.transports());
+        cluster
+    }
+    async fn without_controllers() -> Self {
         let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
         let admin = server.admin();
         let cancel = CancellationToken::new();
@@ -105,30 +113,39 @@ impl Cluster {
             informers: SharedInformerFactory::new(admin, HashMap::new(), cancel.clone()),
             server,
             _stop: cancel.clone().drop_guard(),
+            cancel,
         };
         for object in objects(&controller_roles()) {
             cluster.create_rbac_object(&collection_path(&object), &object).await;
         }
-        let server = cluster.server.clone();
+        cluster
+    }
+    fn transports(&self) -> TransportFactory {
+        let server = self.server.clone();
+        Arc::new(move |name| server.client(user(name)))
+    }
+    /// Runs the controllers until the returned token is cancelled, or the test ends.
+    fn run_controllers(&self, transports: TransportFactory) -> CancellationToken {
         let config = Config {
-            clock: cluster.clock.clone(),
+            clock: self.clock.clone(),
             ids: Arc::new(SystemIdGenerator),
             cluster_cidr: "10.42.0.0/16".parse().expect("a range"),
             service_cidr: "10.43.0.0/16".parse().expect("a range"),
             ca_pem: "CA".into(),
             signer: Arc::new(NoSigner),
             metrics: Arc::new(NoMetrics),
-            transports: Arc::new(move |name| server.client(user(name))),
+            transports,
             term: 0,
             server_name: "s1_1".into(),
-            custom_kinds: cluster.server.server.custom_kinds(),
-            aggregated_resources: cluster.server.server.aggregated_resources(),
+            custom_kinds: self.server.server.custom_kinds(),
+            aggregated_resources: self.server.server.aggregated_resources(),
             peer_ports: tokio::sync::watch::channel(Vec::new()).1,
             disabled: Vec::new(),
             controller_metrics: Default::default(),
         };
-        tokio::spawn(run(config, cancel));
-        cluster
+        let cancel = self.cancel.child_token();
+        tokio::spawn(run(config, cancel.clone()));
+        cancel
     }
     async fn create_rbac_object(&self, path: &str, object: &Value) {
         let plural = path.rsplit('/').next().unwrap_or_default();

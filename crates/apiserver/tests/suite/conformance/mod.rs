@@ -12,6 +12,7 @@ mod devices;
 mod discovery;
 mod field_validation;
 mod openapi;
+mod storage_migration;
 mod webhooks;
 
 use crate::helpers::wait_until;
