@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Tests upgrade, rollback, backup and restore of a dev cluster with pods that an older release has created. Needs root.
+# Tests a dev cluster with pods that an older release has created. Under continuous writes, the cluster is upgraded host
+# by host, rolled back, upgraded again and raised to the new feature level. Then it is backed up and restored. Needs root.
 # Takes as long as a cold build the first time, and minutes after that.
 #   tests/compatibility/upgrade.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 export KYBERN_DEV_ISOLATED=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
+. "$here/feature-level.sh"
 cd "$here/../.."
 KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
@@ -21,9 +23,11 @@ nodes=(node-1 node-2)
 size=(--servers "${#servers[@]}" --nodes "${#nodes[@]}")
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-upgrade.XXXXXX")
 writes=0
+writer=
 
 finish() {
   local code=$?
+  stop_writer
   [ $code = 0 ] || tail -n 30 "$cluster_dir"/*/kybern.log 2>/dev/null || true
   rm -rf "$work"
   "$KYBERN" dev delete --name $name
@@ -31,7 +35,9 @@ finish() {
 }
 trap finish EXIT
 
-kube() { KUBECONFIG=$kubeconfig "$KUBECTL" --namespace old "$@"; }
+kube() { KUBECONFIG=$kubeconfig "$KUBECTL" --cache-dir "$work/cache" --namespace old "$@"; }
+
+finalize() { "$KYBERN" upgrade --finalize --kubeconfig "$kubeconfig"; }
 
 # Repeats a command until it succeeds, and prints its output: DESCRIPTION COMMAND...
 eventually() {
@@ -121,12 +127,36 @@ write_on_each_server() {
   done
 }
 
+# Creates ConfigMaps through each server in turn, and records those that were acknowledged. Ends with this script.
+write_continuously() {
+  local host addresses=() n=0
+  for host in "${servers[@]}"; do addresses+=("$(host_column "$host" 3)"); done
+  while [ ! -e "$work/stop-writer" ] && kill -0 $$; do
+    n=$((n + 1))
+    kube --server "https://${addresses[n % ${#addresses[@]}]}:6443" --request-timeout 5s --namespace default \
+      create configmap "load-$n" --output name >>"$work/acknowledged" 2>/dev/null || true
+    sleep 0.1
+  done
+}
+
+stop_writer() {
+  touch "$work/stop-writer"
+  [ -z "$writer" ] || wait "$writer" || true
+  writer=
+}
+
+# Succeeds if more than this many continuous writes have been acknowledged: NUMBER
+has_more_writes() { [ "$(wc -l <"$work/acknowledged")" -gt "$1" ]; }
+
 # Checks that each server has all writes, that the nodes are connected, and that nothing else has changed.
 check_cluster() {
-  local host pod found
+  local host pod found lost
+  sort "$work/acknowledged" >"$work/required"
   for host in "${servers[@]}"; do
     found=$(eventually "$host responds" on_server "$host" --namespace default get configmaps --output name)
     [ "$(grep -c '^configmap/write-' <<<"$found")" = $writes ] || die "$host does not have $writes writes: $found"
+    lost=$(sort <<<"$found" | comm -13 - "$work/required")
+    [ -z "$lost" ] || die "$host has lost acknowledged writes: $lost"
   done
   for pod in $pods; do
     eventually "$pod still has its file" kube exec "$pod" -- test -e /tmp/mark
@@ -157,10 +187,37 @@ start_hosts() { "$KYBERN" dev create --name $name "${size[@]}" >/dev/null; }
 switch_program() {
   say "restarting $1 with $2"
   "$KYBERN" dev stop "$1" --name $name
+  eventually "writes continue without $1" has_more_writes "$(wc -l <"$work/acknowledged")"
   if [ "$2" = "$old" ]; then install_old_program "$1"; else rm "$cluster_dir/$1/kybern"; fi
   start_hosts
   eventually "$1 runs $2" runs_program "$1" "$2"
   write_on_each_server
+  check_cluster
+}
+
+upgrade_hosts() {
+  local host
+  for host in "${servers[@]}"; do
+    eventually "the level stays while $host is old" fails_with "does not support level" finalize
+    switch_program "$host" "$KYBERN"
+    check_held_back "$host"
+  done
+  for host in "${nodes[@]}"; do switch_program "$host" "$KYBERN"; done
+}
+
+server_processes() {
+  local host
+  for host in "${servers[@]}"; do host_column "$host" 5; done
+}
+
+raise_level() {
+  local host processes
+  say "raising the feature level"
+  processes=$(server_processes)
+  eventually "the level is raised" finalize
+  for host in "${servers[@]}"; do check_served "$host"; done
+  check_migration >/dev/null
+  [ "$(server_processes)" = "$processes" ] || die "a server has restarted"
   check_cluster
 }
 
@@ -171,6 +228,7 @@ test_cluster() {
   "$old" dev create --name $name "${size[@]}" --dual-stack
   kubeconfig=$("$old" dev kubeconfig --name $name)
   KUBECONFIG=$kubeconfig "$old" image import --name $name "$(deploy/web-image.sh)"
+  touch "$work/acknowledged"
   write_objects >/dev/null
   start_pods >/dev/null
   write_on_each_server
@@ -184,15 +242,21 @@ test_cluster() {
   for host in "${servers[@]}" "${nodes[@]}"; do eventually "$host runs $old" runs_program "$host" "$old"; done
   check_cluster
 
-  for host in "${servers[@]}" "${nodes[@]}"; do switch_program "$host" "$KYBERN"; done
-  switch_program server-2 "$old"
-  switch_program server-2 "$KYBERN"
+  write_continuously &
+  writer=$!
+  upgrade_hosts
+  say "rolling back"
+  for host in "${nodes[@]}" "${servers[@]}"; do switch_program "$host" "$old"; done
+  kube label statefulset new-fields updated-by=old-release >/dev/null
+  upgrade_hosts
+  raise_level
+  stop_writer
 
   say "backing up the cluster under load, and restoring it on three new servers"
   KUBECONFIG=$kubeconfig KYBERN_NAME=$name \
     cargo test --profile "$profile" --locked --package kybern-e2e --test restore -- --nocapture
   check_cluster
-  say "all objects are there, and no container was restarted"
+  say "all objects and $(wc -l <"$work/acknowledged") continuous writes are there, and no container was restarted"
 }
 
 test_cluster

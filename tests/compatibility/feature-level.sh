@@ -1,0 +1,71 @@
+# shellcheck shell=bash
+# Sourced by upgrade.sh. Checks that new kinds and fields are held back below feature level 2, and served from then on.
+
+new_collections=(
+  certificates.k8s.io/v1/clustertrustbundles
+  certificates.k8s.io/v1/podcertificaterequests
+  metrics.k8s.io/v1/nodes
+  resource.k8s.io/v1/devicetaintrules
+  storagemigration.k8s.io/v1/storageversionmigrations
+)
+
+# Applies a StatefulSet with two new fields. Prints the warnings, and `stored:` with the fields' values: SERVER
+apply_new_fields() {
+  local unavailable=.spec.updateStrategy.rollingUpdate.maxUnavailable
+  on_server "$1" apply --filename - --output "jsonpath=stored:{$unavailable},{.spec..signerName}" 2>&1 <<'YAML'
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: new-fields }
+spec:
+  replicas: 0
+  updateStrategy: { rollingUpdate: { maxUnavailable: 2 } }
+  selector: { matchLabels: { app: new-fields } }
+  template:
+    metadata: { labels: { app: new-fields } }
+    spec:
+      containers: [{ name: web, image: "kybern.local/web:1" }]
+      volumes:
+        - name: roots
+          projected: { sources: [{ clusterTrustBundle: { signerName: example.com/a, labelSelector: {}, path: ca } }] }
+YAML
+}
+
+# Succeeds if a command fails with this text in its output: TEXT COMMAND...
+fails_with() {
+  local output
+  ! output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]] && return
+  echo "$output" >&2
+  return 1
+}
+
+# Checks a server that has this release, in a cluster at level 1: SERVER
+check_held_back() {
+  local collection output
+  for collection in "${new_collections[@]}"; do
+    eventually "$1 holds back $collection" fails_with "feature level 2" on_server "$1" get --raw "/apis/$collection"
+  done
+  output=$(eventually "$1 accepts the StatefulSet" apply_new_fields "$1")
+  [[ $(grep -c 'the field was dropped' <<<"$output") == 2 && $output == *stored:, ]] ||
+    die "$1 did not drop both new fields with a warning: $output"
+}
+
+# Checks a server in a cluster at level 2: SERVER
+check_served() {
+  local collection output
+  for collection in "${new_collections[@]}"; do on_server "$1" get --raw "/apis/$collection" >/dev/null; done
+  output=$(eventually "$1 accepts the StatefulSet" apply_new_fields "$1")
+  [ "$output" = stored:2,example.com/a ] || die "$1 did not store the new fields: $output"
+  on_server "$1" delete statefulset new-fields >/dev/null
+}
+
+# Checks that a controller that started at level 1 acts on a new kind.
+check_migration() {
+  eventually "the new group is registered" kube get apiservice v1.storagemigration.k8s.io
+  kube create --filename - <<'YAML'
+apiVersion: storagemigration.k8s.io/v1
+kind: StorageVersionMigration
+metadata: { name: secrets }
+spec: { resource: { group: "", resource: secrets } }
+YAML
+  kube wait storageversionmigration/secrets --for condition=Succeeded --timeout 120s
+}
