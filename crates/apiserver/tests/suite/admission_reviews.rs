@@ -314,3 +314,14 @@ async fn managed_fields_corrupted_by_a_webhook_are_restored() {
                    fields entry 0\"";
     assert_eq!(created.headers["warning"], warning);
 }
+
+#[tokio::test]
+async fn access_reviews_are_not_sent_to_webhooks() {
+    let server = TestServer::start().await;
+    let reviewer = Reviewer::start(|_, _| Reply::Deny("no")).await;
+    let rules = json!([{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]);
+    configure_hooks(&server, "Validating", vec![reviewer.hook("all", json!({"rules": rules}))]).await;
+    assert!(server.call("POST", CONFIG_MAPS, &config_map("a", "x")).await.text().contains("denied the request"));
+    let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "nodes"}}});
+    assert_eq!(server.call("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await.code, 201);
+}

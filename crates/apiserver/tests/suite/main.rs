@@ -45,6 +45,7 @@ mod test_webhook;
 mod three_servers;
 mod transports;
 mod undecodable_objects;
+mod unsupported_fields;
 mod usage_history;
 mod watches;
 mod webhooks;
