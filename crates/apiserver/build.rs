@@ -45,7 +45,10 @@ fn k8s_openapi_source_dir() -> Result<PathBuf, Box<dyn Error>> {
     let packages = metadata["packages"].as_array().ok_or("no packages")?;
     let package = packages.iter().find(|p| p["name"] == "k8s-openapi").ok_or("no k8s-openapi")?;
     let manifest = package["manifest_path"].as_str().ok_or("no manifest path")?;
-    Ok(Path::new(manifest).with_file_name("src").join("v1_36"))
+    let nodes = metadata["resolve"]["nodes"].as_array().ok_or("no dependency graph")?;
+    let features = nodes.iter().find(|node| node["id"] == package["id"]).and_then(|node| node["features"].as_array());
+    let release = features.into_iter().flatten().find_map(|name| name.as_str().filter(|name| name.starts_with("v1_")));
+    Ok(Path::new(manifest).with_file_name("src").join(release.ok_or("no Kubernetes release is selected")?))
 }
 
 fn sorted_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
