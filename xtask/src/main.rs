@@ -5,13 +5,12 @@ mod bench;
 mod compare;
 mod csi_driver;
 mod deps;
+mod kubernetes;
 mod linkage;
 mod optimize;
 mod package;
 mod pages;
 mod programs;
-mod protobuf;
-mod schema;
 mod soak;
 mod tidy;
 mod verify;
@@ -92,22 +91,8 @@ enum Task {
         #[arg(long, value_name = "PATH")]
         program: Option<PathBuf>,
     },
-    /// Generate kybern-api's schema table from an OpenAPI v2 document
-    Schema {
-        /// Path of the OpenAPI document
-        openapi: PathBuf,
-        /// Output path of the table
-        out: PathBuf,
-    },
-    /// Generate kybern-api's table of protobuf field numbers from Kubernetes' Go types
-    Protobuf {
-        /// Directory with the repositories api, apimachinery, apiextensions-apiserver and kube-aggregator
-        sources: PathBuf,
-        /// Path of the table that `cargo xtask schema` generated
-        schema: PathBuf,
-        /// Output path of the table
-        out: PathBuf,
-    },
+    /// Update the API tables to a Kubernetes release, and list the kinds, fields and feature gates that need work
+    Kubernetes(kubernetes::KubernetesArgs),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -161,7 +146,6 @@ fn main() -> anyhow::Result<()> {
             }
             soak::run(&name, options)
         }
-        Task::Schema { openapi, out } => schema::generate(&openapi, &out),
-        Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),
+        Task::Kubernetes(args) => kubernetes::run(&args),
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn set_pod_spec_defaults(spec: &mut Value) {
     }
 }
 
-/// Drops the fields that belong to features that Kubernetes v1.36 disables by default: group scheduling and stop
+/// Drops the fields that belong to features that Kubernetes v1.37 disables by default: group scheduling and stop
 /// signals.
 fn drop_disabled_fields(spec: &mut Value) {
     remove(spec, "schedulingGroup");

@@ -1,4 +1,4 @@
-//! Parses the built-in schema table. `xtask/src/schema.rs` describes its format.
+//! Parses the built-in schema table. `xtask/src/kubernetes/schema.rs` describes its format.
 
 use super::{Definition, DefinitionRef, Field, GroupVersionKind, ListType, Rules, SchemaNode, Type};
 use smol_str::SmolStr;

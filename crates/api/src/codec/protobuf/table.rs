@@ -1,5 +1,5 @@
 //! The table of protobuf field numbers. It is parsed from `schema/kubernetes.protobuf` on first use.
-//! `xtask/src/protobuf.rs` describes the format.
+//! `xtask/src/kubernetes/protobuf.rs` describes the format.
 
 use crate::schema::{self, Definition, DefinitionRef, SchemaNode};
 use std::sync::LazyLock;

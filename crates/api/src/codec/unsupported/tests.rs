@@ -11,7 +11,8 @@ fn decode(group: &str, plural: &str, body: &Value) -> DecodedBody {
 
 #[test]
 fn every_line_names_a_field_and_a_missing_feature() {
-    for line in TABLE.lines().filter(|line| !line.starts_with('#') && !line.contains(" implemented ")) {
+    let has_other_state = |line: &str| matches!(line.split(' ').nth(1), Some("implemented" | "unserved"));
+    for line in TABLE.lines().filter(|line| !line.starts_with('#') && !has_other_state(line)) {
         let listed = parse_line(line).unwrap_or_else(|| panic!("invalid line: {line}"));
         assert!(schema::find(&listed.definition).is_some_and(|d| d.field(listed.name).is_some()), "{line}");
         assert_eq!(feature_gates::find(listed.gate).map(|gate| gate.state), Some(State::Missing), "{line}");

@@ -1,6 +1,5 @@
-//! `cargo xtask protobuf`: generates `kybern-api`'s table of protobuf field numbers for the definitions in the schema
-//! table, which `cargo xtask schema` generates. The numbers come from the struct tags of Kubernetes' Go types (the
-//! repositories api, apimachinery, apiextensions-apiserver and kube-aggregator, side by side in one directory).
+//! Generates `kybern-api`'s table of protobuf field numbers for the definitions in the schema table. The numbers come
+//! from the struct tags of Kubernetes' Go types.
 //!
 //! The schema table describes the types; this table only describes their wire encoding. Each message starts with a line
 //! `=NAME`, followed by one line per field:
@@ -12,6 +11,7 @@
 //! - ` NUMBER =TYPE`: the message is a free-form value, and this is one of its representations; `*` is
 //!   JSON text, other types are written as in the schema table.
 
+use super::table::{Definition, Table};
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -43,38 +43,17 @@ struct GoTypes {
     wrapped_slices: BTreeSet<String>,
 }
 
-/// The schema table: for each definition, the names and types of its fields.
-type Schema<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
-
-/// Reads the Go code in `sources` and the schema table at `schema`, and writes the protobuf table to `out`.
-pub(crate) fn generate(sources: &Path, schema: &Path, out: &Path) -> Result<()> {
-    let text = std::fs::read_to_string(schema).with_context(|| format!("reading {}", schema.display()))?;
-    let schema = parse_schema(&text);
+/// Returns the protobuf table for the Go code in `sources`, which contains the [`REPOSITORIES`].
+pub(super) fn generate(sources: &Path, schema: &Table) -> Result<String> {
     let mut go_types = GoTypes::default();
     for (directory, package) in REPOSITORIES {
         go_types.read_directory(&sources.join(directory), package)?;
     }
-    let mut table =
-        String::from("# Protobuf field numbers of Kubernetes v1.36; made by `cargo xtask protobuf`, do not edit.\n");
-    for (name, message) in messages(&schema, &go_types)? {
+    let mut table = String::new();
+    for (name, message) in messages(schema, &go_types)? {
         writeln!(table, "={name}\n{message}")?;
     }
-    std::fs::write(out, table.replace("\n\n", "\n")).with_context(|| format!("writing {}", out.display()))
-}
-
-fn parse_schema(text: &str) -> Schema<'_> {
-    let mut schema = Schema::new();
-    let mut definition = "";
-    for line in text.lines() {
-        if let Some(header) = line.strip_prefix('=') {
-            definition = header.split(' ').next().unwrap_or_default();
-            schema.entry(definition).or_default();
-        } else if let Some((name, rest)) = line.strip_prefix(' ').and_then(|l| l.split_once(' ')) {
-            let field_type = rest.split(' ').next().unwrap_or_default();
-            schema.entry(definition).or_default().insert(name, field_type);
-        }
-    }
-    schema
+    Ok(table)
 }
 
 impl GoTypes {
@@ -133,7 +112,7 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
         number,
         json_name: Some(name).filter(|n| !matches!(*n, "-" | "")).map(str::to_owned),
         go_type: declaration.split_whitespace().last().unwrap_or_default().to_owned(),
-        inline: options == "inline",
+        inline: matches!(json, "" | ",inline"),
         omit_empty: options.contains("omitempty"),
         omit_zero: options.contains("omitzero"),
     }))
@@ -141,9 +120,9 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
 
 /// Returns the field lines of each protobuf message, by name. There is a message for each definition, and for each
 /// struct that is inlined in one.
-fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
+fn messages(schema: &Table, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
     let mut messages = BTreeMap::new();
-    let mut worklist: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
+    let mut worklist: Vec<(String, &str)> = schema.0.keys().map(|name| (name.clone(), name.as_str())).collect();
     while let Some((name, definition)) = worklist.pop() {
         if messages.contains_key(&name) {
             continue;
@@ -156,7 +135,7 @@ fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, 
                     let inlined_type = format!("{package}.{}", field.go_type);
                     lines.insert(field.number, format!(">{inlined_type}"));
                     worklist.push((inlined_type, definition));
-                } else if let Some(line) = field_line(field, package, &schema[definition], go_types)? {
+                } else if let Some(line) = field_line(field, package, &schema.0[definition], go_types)? {
                     lines.insert(field.number, line);
                 }
             }
@@ -171,13 +150,13 @@ fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, 
 fn field_line(
     field: &TaggedField,
     package: &str,
-    definition: &BTreeMap<&str, &str>,
+    definition: &Definition,
     go_types: &GoTypes,
 ) -> Result<Option<String>> {
     let Some(name) = &field.json_name else {
         return free_form_field(&field.go_type, package).map(Some);
     };
-    let Some(type_code) = definition.get(name.as_str()) else {
+    let Some(type_code) = definition.field_type(name) else {
         return Ok(None);
     };
     let mut line = name.clone();
@@ -191,7 +170,7 @@ fn field_line(
         let is_always_in_json = if is_struct { !field.omit_zero } else { !field.omit_empty };
         if is_always_in_json {
             line.push_str(" a");
-        } else if field.omit_empty && matches!(*type_code, "s" | "i" | "l" | "n" | "b" | "y") {
+        } else if field.omit_empty && matches!(type_code, "s" | "i" | "l" | "n" | "b" | "y") {
             line.push_str(" z");
         }
     }

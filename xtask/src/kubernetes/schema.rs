@@ -1,4 +1,4 @@
-//! `cargo xtask schema`: turns an OpenAPI v2 document into the compact schema table of `kybern-api`.
+//! Turns an OpenAPI v2 document into the compact schema table of `kybern-api`.
 //!
 //! The table keeps only the structure: field names, types, formats, list and map types, patch strategies, and the
 //! defaults of fields that serve as list keys. It includes only the definitions that are reachable from generally
@@ -11,12 +11,12 @@
 //! types atomic and granular; `ps` is the patch strategy and `pk` the patch merge key.
 //! TYPE is `s` string, `i` int32, `l` int64, `n` number, `b` boolean, `y` bytes, `q` quantity, `t` time,
 //! `u` micro time, `x` int or string, `*` anything, `@NAME` a definition, `[T` a list, `{T` a map.
+//! The line of a definition or field that Kubernetes added after 1.36 ends with `since:MINOR`.
 
 use anyhow::{Context, Result};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::path::Path;
 
 /// Definitions that the schema table treats as scalars (or free-form values).
 const SCALARS: &[(&str, &str)] = &[
@@ -29,28 +29,26 @@ const SCALARS: &[(&str, &str)] = &[
 /// Defaults for fields that are keys in a list of type `map`, as (definition, field, default). If an item lacks the
 /// field, the default serves as its key.
 const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
+    ("io.k8s.api.apps.v1.DaemonSetCondition", "type", ""),
+    ("io.k8s.api.apps.v1.DeploymentCondition", "type", ""),
+    ("io.k8s.api.apps.v1.ReplicaSetCondition", "type", ""),
+    ("io.k8s.api.apps.v1.StatefulSetCondition", "type", ""),
     ("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.LocalObjectReference", "name", ""),
 ];
 
-/// Reads the OpenAPI document at `openapi` (plain or gzipped JSON), and writes the table to `out`.
-pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
-    let raw = std::fs::read(openapi).with_context(|| format!("reading {}", openapi.display()))?;
-    let is_gzipped = raw.starts_with(&[0x1f, 0x8b]);
-    let document: Value = if is_gzipped {
-        serde_json::from_reader(flate2::read::GzDecoder::new(raw.as_slice()))?
-    } else {
-        serde_json::from_slice(&raw)?
-    };
-    let definitions = document["definitions"].as_object().context("no definitions")?;
-    let mut text = String::from("# Kubernetes v1.36 schema table; made by `cargo xtask schema`, do not edit.\n");
+/// Returns the table for an OpenAPI document.
+pub(super) fn generate(openapi: &str) -> Result<String> {
+    let document: Value = serde_json::from_str(openapi).context("parsing the OpenAPI document")?;
+    let definitions = document["definitions"].as_object().context("the OpenAPI document has no definitions")?;
+    let mut text = String::new();
     for name in reachable_definitions(definitions) {
         if SCALARS.iter().all(|(n, _)| *n != name) {
             write_definition(&mut text, &name, &definitions[&name])?;
         }
     }
-    std::fs::write(out, text).with_context(|| format!("writing {}", out.display()))
+    Ok(text)
 }
 
 /// Returns the generally available definitions, and all definitions that they refer to, directly or indirectly.
