@@ -24,6 +24,16 @@ const MIN_LIFETIME_SECONDS: i64 = 600;
 /// The kinds that a token may be bound to, each with its resource name.
 const BINDABLE_KINDS: [(&str, &str); 3] = [("Pod", "pods"), ("Secret", "secrets"), ("Node", "nodes")];
 
+/// Rejects a request that was meant for an earlier service account with the same name.
+fn check_uid(requested: &str, actual: &str, account_name: &str) -> Result<(), Status> {
+    if requested.is_empty() || requested == actual {
+        return Ok(());
+    }
+    let message =
+        format!("the UID in the token request ({requested}) does not match the UID of the service account ({actual})");
+    Err(Status::conflict("authentication.k8s.io", "TokenRequest", account_name, &message))
+}
+
 /// Handles a POST request for `token`.
 pub(crate) async fn run(
     server: &ServerState,
@@ -44,6 +54,7 @@ pub(crate) async fn run(
     let pipeline = AdmissionPipeline::new(server, &auth, resource);
     pipeline.admit(Operation::Create, auth.name(), Some(&mut request), None).await?;
     let account = get::read_current(&server.storage, resource, auth.namespace(), auth.name())?;
+    check_uid(metadata::text(&request, "uid"), &account.metadata.uid, auth.name())?;
     let expiration_seconds = tree::int(&request, "spec.expirationSeconds").unwrap_or(DEFAULT_LIFETIME_SECONDS);
     validate_expiration(&request, auth.name(), expiration_seconds)?;
     let audiences: Vec<String> =

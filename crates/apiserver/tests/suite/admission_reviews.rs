@@ -325,3 +325,14 @@ async fn access_reviews_are_not_sent_to_webhooks() {
     let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "nodes"}}});
     assert_eq!(server.call("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await.code, 201);
 }
+
+#[tokio::test]
+async fn a_token_request_must_not_name_the_uid_of_another_account() {
+    let server = server_with_token_issuer().await;
+    let account = format!("{NAMESPACE_PATH}/serviceaccounts/web");
+    let actual_uid = server.call("GET", &account, &no_body()).await.json()["metadata"]["uid"].clone();
+    for (uid, code) in [(actual_uid, 201), (json!("other"), 409)] {
+        let request = json!({"metadata": {"uid": uid}, "spec": {}});
+        assert_eq!(server.call("POST", &format!("{account}/token"), &request).await.code, code);
+    }
+}
