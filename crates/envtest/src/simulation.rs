@@ -61,6 +61,7 @@ fn scheduler_config(api: &ApiServer) -> kybern_scheduler::Config {
         server_name: "envtest".to_owned(),
         settings: kybern_scheduler::Settings::default(),
         metrics: SchedulerMetrics::default(),
+        servers_upgraded: Box::pin(async {}),
     }
 }
 

@@ -182,6 +182,7 @@ impl LeaderTasks {
     async fn run_scheduler(self, term: u64, cancel: CancellationToken) {
         let mut settings = self.scheduler.clone();
         while !cancel.is_cancelled() {
+            let api = self.api.clone();
             let config = kybern_scheduler::Config {
                 clock: Arc::new(self.clock),
                 ids: Arc::new(SystemIdGenerator),
@@ -190,6 +191,7 @@ impl LeaderTasks {
                 server_name: self.name.clone(),
                 settings: settings.borrow_and_update().clone(),
                 metrics: self.metrics.scheduler.clone(),
+                servers_upgraded: Box::pin(async move { api.wait_for_new_apis().await }),
             };
             let scheduler_cancel = cancel.child_token();
             let mut scheduler = std::pin::pin!(kybern_scheduler::run(config, scheduler_cancel.clone()));

@@ -33,7 +33,7 @@ impl EventKinds {
     pub(crate) const CSI_NODE: Self = Self(1 << 10);
     /// A namespace's labels changed.
     pub(crate) const NAMESPACE: Self = Self(1 << 11);
-    /// A DeviceClass or a ResourceSlice changed.
+    /// A DeviceClass, ResourceSlice or DeviceTaintRule changed.
     pub(crate) const DEVICES: Self = Self(1 << 12);
     /// A node was added or changed.
     pub(crate) const NODE_ADDED_OR_CHANGED: Self = Self::NODE_ADDED.union(Self::NODE_CHANGED);
@@ -71,7 +71,7 @@ pub(crate) enum ClusterEvent<'a> {
         /// True if the claim has released its devices.
         frees_devices: bool,
     },
-    /// A DeviceClass or a ResourceSlice changed.
+    /// A DeviceClass, ResourceSlice or DeviceTaintRule changed.
     Devices,
     /// A PersistentVolume was added or changed.
     Volume,

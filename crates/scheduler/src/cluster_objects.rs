@@ -12,7 +12,9 @@ use crate::volume::{AttachLimits, Claim, DriverInfo, StorageCapacity, StorageCla
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::resource::v1::{DeviceClass as ApiDeviceClass, ResourceClaim as ApiResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{
+    DeviceClass as ApiDeviceClass, DeviceTaintRule, ResourceClaim as ApiResourceClaim, ResourceSlice,
+};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use kybern_api::meta::selector::{Requirement, Selector};
 use kybern_api::object::Object;
@@ -55,6 +57,7 @@ pub(crate) enum DeviceKind {
     ResourceClaim,
     DeviceClass,
     ResourceSlice,
+    TaintRule,
 }
 
 /// Returns every watched kind with its resource.
@@ -76,6 +79,7 @@ pub(crate) fn watched_kinds() -> Vec<(WatchedKind, Resource)> {
         (WatchedKind::Device(DeviceKind::ResourceClaim), typed::resource::<ApiResourceClaim>()),
         (WatchedKind::Device(DeviceKind::DeviceClass), typed::resource::<ApiDeviceClass>()),
         (WatchedKind::Device(DeviceKind::ResourceSlice), typed::resource::<ResourceSlice>()),
+        (WatchedKind::Device(DeviceKind::TaintRule), typed::resource::<DeviceTaintRule>()),
     ]
 }
 
@@ -285,6 +289,11 @@ impl ClusterObjects {
             }
             DeviceKind::DeviceClass => {
                 self.devices.set_class(name.name.clone(), new.map(DeviceClass::read).transpose()?);
+                ClusterEvent::Devices
+            }
+            DeviceKind::TaintRule => {
+                let rule = new.map(|rule| rule.deserialize::<DeviceTaintRule>()).transpose()?;
+                self.devices.set_taint_rule(name.name.clone(), rule.map(|rule| rule.spec));
                 ClusterEvent::Devices
             }
             DeviceKind::ResourceSlice => {

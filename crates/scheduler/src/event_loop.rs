@@ -5,7 +5,7 @@ use crate::bind::Binder;
 use crate::cluster_event::ClusterEvent;
 use crate::cluster_objects::WatchedKind;
 use crate::cycle::{Decision, FitError, Nomination, schedule_pod};
-use crate::devices::ClaimPlan;
+use crate::devices::{ClaimPlan, DeviceArgs};
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
 use crate::plugins::dynamic_resources;
@@ -16,6 +16,7 @@ use crate::queue::{Backoff, Queue};
 use crate::snapshot::{AddPodResult, Snapshot};
 use crate::volume::VolumePlan;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
 use kybern_client::store::Delta;
@@ -24,6 +25,7 @@ use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -32,6 +34,8 @@ use tokio::time::Instant;
 const MAX_CONCURRENT_WRITES: usize = 48;
 /// Maximum number of consecutive decisions before new events are processed.
 const MAX_BURST: usize = 64;
+/// A burst also ends after this time, because a decision about devices can be slow.
+const MAX_BURST_DURATION: Duration = Duration::from_millis(50);
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
@@ -69,6 +73,7 @@ pub(crate) struct Scheduler {
     write_permits: Arc<Semaphore>,
     tasks: JoinSet<TaskResult>,
     random_state: u64,
+    ids: Arc<dyn IdGenerator>,
     metrics: SchedulerMetrics,
 }
 
@@ -77,7 +82,7 @@ impl Scheduler {
         binder: Binder,
         profiles: Profiles,
         backoff: Backoff,
-        ids: &dyn IdGenerator,
+        ids: Arc<dyn IdGenerator>,
         metrics: SchedulerMetrics,
     ) -> Self {
         let mut hasher = DefaultHasher::new();
@@ -92,12 +97,14 @@ impl Scheduler {
             tasks: JoinSet::new(),
             // The state of a xorshift generator must not be zero.
             random_state: hasher.finish() | 1,
+            ids,
             metrics,
         }
     }
 
     /// Runs until it is dropped or the informers have stopped.
-    pub(crate) async fn run(mut self, mut receivers: DeltaReceivers) {
+    pub(crate) async fn run(mut self, mut receivers: DeltaReceivers, mut servers_upgraded: BoxFuture<'static, ()>) {
+        self.snapshot.objects.devices.skips_binding_conditions = (&mut servers_upgraded).now_or_never().is_none();
         loop {
             // Process all pending events before the next decision.
             while let Ok((kind, delta)) = receivers.other_objects.try_recv() {
@@ -125,6 +132,10 @@ impl Scheduler {
                 Some(delta) = receivers.pods.recv() => self.handle_pod(&delta),
                 Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
                 () = sleep_until(wake_at), if wake_at.is_some() => {}
+                () = &mut servers_upgraded, if self.snapshot.objects.devices.skips_binding_conditions => {
+                    self.snapshot.objects.devices.skips_binding_conditions = false;
+                    self.handle_event(&ClusterEvent::Devices);
+                }
                 else => return,
             }
         }
@@ -132,8 +143,9 @@ impl Scheduler {
 
     /// Schedules up to `MAX_BURST` pods. Returns true if more may be waiting.
     fn schedule_burst(&mut self) -> bool {
-        for _ in 0..MAX_BURST {
-            let Some(pod) = self.queue.pop(Instant::now()) else { return false };
+        let end = Instant::now() + MAX_BURST_DURATION;
+        for now in std::iter::repeat_with(Instant::now).take(MAX_BURST).take_while(|now| *now < end) {
+            let Some(pod) = self.queue.pop(now) else { return false };
             self.schedule_one(pod);
         }
         true
@@ -148,7 +160,14 @@ impl Scheduler {
         match decision {
             Decision::Scheduled(node) => {
                 tracing::debug!(pod = %pod.name.name, %node, "scheduled the pod");
-                let plan = self.plan_binding(&pod, &node);
+                let plan = match self.plan_binding(&pod, &node, profile.device_args) {
+                    Ok(plan) => plan,
+                    Err(message) => {
+                        self.metrics.record_attempt(&attempt, "error");
+                        self.queue.retry_after_error(&pod.uid, Instant::now());
+                        return self.spawn_report_unschedulable(pod, message, None);
+                    }
+                };
                 self.snapshot.objects.storage.assume(&plan.volumes, &node);
                 self.snapshot.objects.devices.assume(&plan.claims);
                 let is_assumed = true;
@@ -165,19 +184,19 @@ impl Scheduler {
     }
 
     /// Returns the plan for the pod's volumes and devices on a node that has passed the volume and device filters.
-    fn plan_binding(&self, pod: &PodInfo, node: &str) -> BindPlan {
+    fn plan_binding(&self, pod: &PodInfo, node: &str, device_args: DeviceArgs) -> Result<BindPlan, String> {
         let mut plan = BindPlan::default();
         let objects = &self.snapshot.objects;
-        let Some(node) = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot)) else { return plan };
+        let Some(node) = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot)) else { return Ok(plan) };
         if !pod.claims.is_empty() {
             let claims = objects.storage.claims_of(pod).ok();
             plan.volumes =
                 claims.and_then(|claims| objects.storage.plan_volumes(&claims, node).ok()).unwrap_or_default();
         }
         if pod.needs_devices() {
-            plan.claims = objects.devices.plan_claims(pod, node);
+            plan.claims = objects.devices.plan_claims(pod, node, device_args, &*self.ids)?;
         }
-        plan
+        Ok(plan)
     }
 
     fn handle_unschedulable(&mut self, pod: Arc<PodInfo>, fit_error: FitError) {
@@ -203,17 +222,18 @@ impl Scheduler {
         }
     }
 
-    /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
+    /// Releases a claim if its devices may be what prevents the pod from being scheduled.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
         let profile = self.profiles.get(&pod.template.scheduler_name);
         if !profile.is_some_and(|profile| profile.is_rejecting_filter(rejected_by, dynamic_resources::NAME)) {
             return;
         }
         let Some(claim) = self.snapshot.objects.devices.stranded_claim(pod) else { return };
+        let pod_uid = pod.uid.clone();
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
-            binder.deallocate_claim(&claim).await;
+            binder.unreserve_claim(&pod_uid, &claim).await;
             TaskResult::Write
         });
     }
@@ -237,16 +257,23 @@ impl Scheduler {
 
     fn spawn_bind(&mut self, pod: Arc<PodInfo>, node: SmolStr, plan: BindPlan, attempt: Attempt) {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
-        let bind_timeout = self.profiles.get(&pod.template.scheduler_name).map(|p| p.bind_timeout).unwrap_or_default();
+        let profile = self.profiles.get(&pod.template.scheduler_name);
+        let (bind_timeout, device_timeout) =
+            profile.map(|p| (p.bind_timeout, p.device_args.binding_timeout)).unwrap_or_default();
         self.tasks.spawn(async move {
             // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
             // Acquiring a permit cannot fail, because the semaphore is never closed.
-            let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
+            let mut permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
                 let (revisions, allocation_result) = binder.allocate_claims(&pod, &plan.claims).await;
                 claim_revisions = revisions;
                 allocation_result?;
+                if !plan.claims.awaited_claims.is_empty() {
+                    drop(permit.take());
+                    let revision = claim_revisions.iter().copied().max().unwrap_or_default();
+                    binder.wait_for_devices(&pod, &node, &plan.claims.awaited_claims, revision, device_timeout).await?;
+                }
                 binder.bind(&pod, &node, &plan.volumes, bind_timeout).await
             };
             let bind_result =
@@ -330,7 +357,7 @@ impl Scheduler {
                 if let Some(freed_pod) = freed_pod {
                     self.handle_event(&ClusterEvent::AssignedPodRemoved(&freed_pod));
                 }
-                if !plan.claims.0.is_empty() {
+                if !plan.claims.updates.is_empty() {
                     self.handle_event(&ClusterEvent::Devices);
                 }
             }
@@ -407,8 +434,12 @@ impl Scheduler {
     }
 
     fn enqueue(&mut self, pod: Arc<PodInfo>) {
-        // While a pod is being bound, updates that still show it as pending can arrive.
+        // While a pod is being bound, updates that still show it as pending can arrive. If the binding fails, the next
+        // attempt needs them: for example, the pod's nomination may have been cleared.
         if self.snapshot.node_of_pod(&pod.uid).is_some() {
+            if !self.queue.is_new(&pod.uid) {
+                self.queue.add(pod, Instant::now());
+            }
             return;
         }
         let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();

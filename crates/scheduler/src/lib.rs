@@ -53,7 +53,9 @@ pub use settings::{InvalidSettings, Settings};
 
 use cluster_objects::{WatchedKind, watched_kinds};
 use event_loop::{DeltaReceivers, Scheduler};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::object::Object;
 use kybern_client::informer::{FilterFn, Informer};
@@ -92,6 +94,9 @@ pub struct Config {
     pub settings: Settings,
     /// The scheduler's metrics.
     pub metrics: SchedulerMetrics,
+    /// Completes once no server of an older release can become the leader. Until then, devices with binding conditions
+    /// are not allocated.
+    pub servers_upgraded: BoxFuture<'static, ()>,
 }
 
 /// Schedules pods until `cancel` is cancelled.
@@ -112,14 +117,15 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let profiles = profiles.iter().map(|p| (p.name.clone(), Profile::new(p))).collect();
     let holder_identity = format!("{}_{}", config.server_name, config.term);
     let lease = lease::acquire(writer.clone(), NAME, holder_identity, Arc::clone(&config.clock));
-    let volume_informers = bind::VolumeInformers {
+    let bind_informers = bind::BindInformers {
+        resource_claims: informers.all(&typed::resource::<ResourceClaim>()),
         claims: informers.all(&typed::resource::<PersistentVolumeClaim>()),
         volumes: informers.all(&typed::resource::<PersistentVolume>()),
         nodes: informers.all(&typed::resource::<Node>()),
     };
-    let binder = bind::Binder::new(writer, recorders, Arc::clone(&config.clock), volume_informers);
-    let scheduler = Scheduler::new(binder, profiles, config.settings.backoff, &*config.ids, config.metrics);
-    cancel.run_until_cancelled(futures::future::join(lease, scheduler.run(receivers))).await;
+    let binder = bind::Binder::new(writer, recorders, Arc::clone(&config.clock), bind_informers);
+    let scheduler = Scheduler::new(binder, profiles, config.settings.backoff, config.ids, config.metrics);
+    cancel.run_until_cancelled(futures::future::join(lease, scheduler.run(receivers, config.servers_upgraded))).await;
 }
 
 /// Returns a filter that rejects the pending pods of other schedulers. Such a pod matters only once it has a node.

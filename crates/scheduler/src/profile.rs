@@ -1,6 +1,7 @@
 //! A scheduling profile: the plugins that schedule the pods with a given `schedulerName`.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
+use crate::devices::DeviceArgs;
 use crate::framework::{FilterPlugin, ScorePlugin};
 use crate::plugins::{PLUGINS, PluginArgs, default_topology_keys};
 use crate::pod::PodInfo;
@@ -83,6 +84,7 @@ pub(crate) struct Profile {
     /// Topology keys of the default spread constraints.
     pub(crate) default_topology_keys: Vec<SmolStr>,
     pub(crate) bind_timeout: std::time::Duration,
+    pub(crate) device_args: DeviceArgs,
     percentage_of_nodes_to_score: usize,
 }
 
@@ -99,6 +101,7 @@ impl Profile {
             preemption: settings.may_preempt.then_some(settings.preemption),
             default_topology_keys: default_topology_keys(args.default_spread_constraints.as_deref()),
             bind_timeout: settings.bind_timeout,
+            device_args: args.devices,
             percentage_of_nodes_to_score: settings.percentage_of_nodes_to_score,
         }
     }

@@ -6,6 +6,7 @@ use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::profile::{Profile, ProfileSettings};
 use crate::snapshot::Snapshot;
+use kybern_api::environment::SystemIdGenerator;
 use kybern_api::object::Object;
 use smol_str::SmolStr;
 use std::sync::Arc;
@@ -88,8 +89,13 @@ impl Simulation {
     pub fn assign_pod(&mut self, pod: &SimulatedPod, node: &str) {
         let node_info = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
         if let Some(node_info) = node_info.filter(|_| pod.0.needs_devices()) {
-            let plan = self.snapshot.objects.devices.plan_claims(&pod.0, node_info);
-            self.snapshot.objects.devices.assume(&plan);
+            let plan = self.snapshot.objects.devices.plan_claims(
+                &pod.0,
+                node_info,
+                self.profile.device_args,
+                &SystemIdGenerator,
+            );
+            self.snapshot.objects.devices.assume(&plan.unwrap_or_default());
         }
         let assumed = false;
         self.snapshot.add_pod(Arc::clone(&pod.0), &SmolStr::new(node), assumed);

@@ -40,6 +40,7 @@ pub(crate) fn add(snapshot: &mut Snapshot, tree: &Value) {
         Some("ResourceClaim") => WatchedKind::Device(DeviceKind::ResourceClaim),
         Some("DeviceClass") => WatchedKind::Device(DeviceKind::DeviceClass),
         Some("ResourceSlice") => WatchedKind::Device(DeviceKind::ResourceSlice),
+        Some("DeviceTaintRule") => WatchedKind::Device(DeviceKind::TaintRule),
         other => panic!("not a watched kind: {other:?}"),
     };
     let delta = Delta { old: None, new: Some(Item { object: object(tree), extract: None }) };

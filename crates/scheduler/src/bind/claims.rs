@@ -7,6 +7,7 @@ use crate::pod::PodInfo;
 use k8s_openapi::api::resource::v1::{ResourceClaim as ApiClaim, ResourceClaimConsumerReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kybern_api::error::{Reason, Status};
+use kybern_client::store::NamespacedName;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
 use kybern_client::write::ObjectPath;
@@ -25,7 +26,7 @@ impl Binder {
     /// claims that were updated, even if a later claim fails.
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
-        for planned_claim in &plan.0 {
+        for planned_claim in &plan.updates {
             let result = match self.ensure_claim_exists(pod, planned_claim).await {
                 Ok(planned_claim) => self.allocate_claim(pod, &planned_claim).await.map_err(dependency_error),
                 Err(status) => Err(status),
@@ -60,10 +61,9 @@ impl Binder {
     /// Returns the current version of a claim. Fails with a Conflict if the claim has changed in a way that invalidates
     /// the plan.
     async fn current_claim(&self, planned_claim: &PlannedClaim) -> Result<Arc<ResourceClaim>, Status> {
-        let (old, resource) = (&planned_claim.claim, typed::resource::<ApiClaim>());
+        let old = &planned_claim.claim;
         let (namespace, name) = (&old.name.namespace, &old.name.name);
-        let stored_claim = self.writer.transport().get(&resource, namespace, name).await?;
-        let claim = ResourceClaim::read(&stored_claim).map_err(|e| Status::internal(e.to_string()))?;
+        let claim = self.get_claim(&old.name).await?;
         let change = match &planned_claim.allocation {
             _ if claim.deleting || claim.uid != old.uid => "deleted",
             Some(_) if claim.allocation.is_some() => "allocated elsewhere",
@@ -102,12 +102,34 @@ impl Binder {
         self.patch_claim(claim, revision, "status", json!({ "status": status })).await
     }
 
-    /// Releases the devices of a claim, so that its pod can be placed on another node.
-    pub(crate) async fn deallocate_claim(&self, claim: &ResourceClaim) {
-        let status = json!({"reservedFor": null, "allocation": null, "devices": null});
-        if let Err(status) = self.patch_claim(claim, claim.revision, "status", json!({ "status": status })).await {
-            tracing::debug!(claim = %claim.name.name, error = %status, "cannot deallocate the claim");
+    async fn get_claim(&self, name: &NamespacedName) -> Result<Arc<ResourceClaim>, Status> {
+        let claim = self.writer.transport().get(&typed::resource::<ApiClaim>(), &name.namespace, &name.name).await?;
+        ResourceClaim::read(&claim).map_err(|e| Status::internal(e.to_string()))
+    }
+
+    /// Calls [`Self::unreserve_claim`] with the current version of a claim, if it is reserved for the pod. After a
+    /// failure, the pod's next attempt finds the same devices and tries again.
+    pub(super) async fn release_claim(&self, pod: &PodInfo, name: &NamespacedName) {
+        for _ in 0..MAX_ATTEMPTS {
+            let Ok(claim) = self.get_claim(name).await else { return };
+            if !claim.is_reserved_for_pod(&pod.uid) || self.unreserve_claim(&pod.uid, &claim).await {
+                return;
+            }
         }
+    }
+
+    /// Removes a pod from the consumers of a claim, and releases the devices unless other consumers remain. Returns
+    /// false if that fails, for example because the claim has changed.
+    pub(crate) async fn unreserve_claim(&self, pod_uid: &str, claim: &ResourceClaim) -> bool {
+        let others: Vec<_> = claim.reserved_for.iter().filter(|consumer| consumer.uid != pod_uid).collect();
+        let status = match others.is_empty() {
+            true => json!({"reservedFor": null, "allocation": null, "devices": null}),
+            false => json!({ "reservedFor": others }),
+        };
+        let result = self.patch_claim(claim, claim.revision, "status", json!({ "status": status })).await;
+        result
+            .inspect_err(|error| tracing::debug!(claim = %claim.name.name, %error, "cannot release the claim"))
+            .is_ok()
     }
 
     /// Patches a claim if it is still at `revision`. Returns its new revision.

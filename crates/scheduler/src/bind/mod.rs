@@ -2,6 +2,7 @@
 //! reports unschedulable pods.
 
 mod claims;
+mod conditions;
 mod extended;
 
 use crate::node::NodeInfo;
@@ -39,15 +40,16 @@ pub(crate) struct Binder {
     /// Event recorders by `schedulerName`.
     recorders: Arc<HashMap<SmolStr, EventRecorder>>,
     clock: Arc<dyn Clock>,
-    informers: VolumeInformers,
+    informers: BindInformers,
     pod_resource: Resource,
 }
 
-/// The informers that are used to wait for volumes to be bound.
+/// The informers that are used to wait for volumes and devices.
 #[derive(Clone)]
-pub(crate) struct VolumeInformers {
+pub(crate) struct BindInformers {
     pub(crate) claims: Arc<Informer>,
     pub(crate) volumes: Arc<Informer>,
+    pub(crate) resource_claims: Arc<Informer>,
     pub(crate) nodes: Arc<Informer>,
 }
 
@@ -59,7 +61,7 @@ impl Binder {
         writer: Writer,
         recorders: HashMap<SmolStr, EventRecorder>,
         clock: Arc<dyn Clock>,
-        informers: VolumeInformers,
+        informers: BindInformers,
     ) -> Self {
         Self { writer, recorders: Arc::new(recorders), clock, informers, pod_resource: typed::resource::<Pod>() }
     }
@@ -150,7 +152,7 @@ impl Binder {
     /// Waits until all claims in a plan are bound. Then checks that the node still exists and can access their volumes,
     /// because a provisioner may have created a volume that is only accessible from other nodes.
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
-        let VolumeInformers { claims, volumes, nodes } = &self.informers;
+        let BindInformers { claims, volumes, nodes, .. } = &self.informers;
         let is_pending = |store: &Store| matches!(are_claims_bound(plan, node, store), Ok(false));
         let node_key = NamespacedName::new("", node.clone());
         tokio::select! {
@@ -255,7 +257,7 @@ impl Binder {
         Some(condition)
     }
 
-    /// Clears a pod's nomination, after a pod with a higher priority has taken its node.
+    /// Clears a pod's nomination.
     pub(crate) async fn clear_nomination(&self, pod: &PodInfo) {
         self.patch_status(pod, kybern_json::Map::from_iter([("nominatedNodeName".to_owned(), Value::Null)])).await;
     }
@@ -337,8 +339,8 @@ fn dependency_error(status: Status) -> Status {
     }
 }
 
-/// Returns the error for a binding whose volumes cannot be used. It avoids [`Status::internal`], which adds a message
-/// prefix that kube-scheduler's events do not have.
+/// Returns the error for a binding whose volumes or devices cannot be used. It avoids [`Status::internal`], which adds
+/// a message prefix that kube-scheduler's events do not have.
 fn binding_error(message: String) -> Status {
     Status::new(Reason::InternalError, message)
 }

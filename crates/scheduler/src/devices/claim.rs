@@ -1,17 +1,22 @@
 //! The scheduler's view of ResourceClaims and DeviceClasses.
 
+use super::binding::BindingState;
+use super::capacity::Amounts;
 use crate::node::NodeInfo;
 use crate::node_selector::term_matches;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    CapacityRequirements, DeviceClass as ApiClass, DeviceConstraint, DeviceRequest as ApiRequest, DeviceSelector,
-    DeviceToleration, ResourceClaim as ApiClaim, ResourceClaimConsumerReference,
+    AllocatedDeviceStatus, AllocationResult, CapacityRequirements, DeviceClass as ApiClass, DeviceConstraint,
+    DeviceRequest as ApiRequest, DeviceSelector, DeviceToleration, ResourceClaim as ApiClaim,
+    ResourceClaimConsumerReference,
 };
-use kybern_api::meta::quantity::Quantity;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::object::Object;
 use kybern_client::store::NamespacedName;
 use kybern_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Identifies a device in the cluster.
@@ -20,6 +25,14 @@ pub(crate) struct DeviceId {
     pub(crate) driver: SmolStr,
     pub(crate) pool: SmolStr,
     pub(crate) device: SmolStr,
+}
+
+/// The use of a device by a claim. Admin access does not count as a use.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct DeviceUse {
+    pub(super) id: DeviceId,
+    /// The consumed capacity, or `None` if the claim has exclusive use of the device.
+    pub(super) share: Option<Amounts>,
 }
 
 /// A device request, or one of its alternatives (the subrequests in `firstAvailable`).
@@ -35,7 +48,7 @@ pub(crate) struct DeviceRequest {
     /// unavailable to others.
     pub(crate) admin_access: bool,
     pub(crate) tolerations: Vec<DeviceToleration>,
-    pub(crate) capacity: Vec<(SmolStr, Quantity)>,
+    pub(crate) capacity: Amounts,
 }
 
 /// A configuration for drivers, with the requests that it applies to. If `requests` is empty, it applies to all
@@ -49,12 +62,28 @@ pub(crate) struct DeviceConfig {
 /// The devices that are allocated to a claim.
 #[derive(Debug, Clone)]
 pub(crate) struct Allocation {
-    devices: Vec<DeviceId>,
+    devices: Vec<DeviceUse>,
+    pub(crate) binding: BindingState,
+    pub(crate) allocated_at: Option<Timestamp>,
     /// The nodes on which the devices can be used; `None` for all nodes.
     pub(crate) nodes: Option<NodeSelector>,
 }
 
 impl Allocation {
+    fn read(allocation: AllocationResult, statuses: &[AllocatedDeviceStatus]) -> Self {
+        let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default();
+        let binding = BindingState::of(&results, statuses);
+        let devices = results.into_iter().filter(|result| result.admin_access != Some(true)).map(|result| DeviceUse {
+            id: DeviceId { driver: result.driver.into(), pool: result.pool.into(), device: result.device.into() },
+            share: result.share_id.map(|_| parse_amounts(result.consumed_capacity)),
+        });
+        let allocated_at = allocation.allocation_timestamp.map(|time| time.0);
+        Self { devices: devices.collect(), binding, allocated_at, nodes: allocation.node_selector }
+    }
+    /// Returns true if a driver has reported that it cannot make a device ready.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(self.binding, BindingState::Failed(_))
+    }
     /// Returns true if the devices can be used on a node.
     pub(crate) fn is_accessible_from(&self, node: &NodeInfo) -> bool {
         self.nodes.as_ref().is_none_or(|nodes| nodes.node_selector_terms.iter().any(|term| term_matches(term, node)))
@@ -87,16 +116,8 @@ impl ResourceClaim {
         let claim: ApiClaim = object.deserialize()?;
         let metadata = &object.metadata;
         let (devices, status) = (claim.spec.devices.unwrap_or_default(), claim.status.unwrap_or_default());
-        let allocation = status.allocation.map(|allocation| {
-            let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default().into_iter();
-            let exclusive_results = results.filter(|result| result.admin_access != Some(true));
-            let device_id = |result: k8s_openapi::api::resource::v1::DeviceRequestAllocationResult| DeviceId {
-                driver: result.driver.into(),
-                pool: result.pool.into(),
-                device: result.device.into(),
-            };
-            Allocation { devices: exclusive_results.map(device_id).collect(), nodes: allocation.node_selector }
-        });
+        let device_statuses = status.devices.unwrap_or_default();
+        let allocation = status.allocation.map(|allocation| Allocation::read(allocation, &device_statuses));
         let configuration = devices
             .config
             .into_iter()
@@ -118,8 +139,13 @@ impl ResourceClaim {
             reserved_for,
         }))
     }
-    /// Returns the devices that are allocated exclusively to this claim.
-    pub(crate) fn devices_in_use(&self) -> impl Iterator<Item = &DeviceId> {
+    /// Returns the attribute of the constraint at `index`, and true if its values must be equal instead of distinct.
+    pub(super) fn constrained_attribute(&self, index: usize) -> (&str, bool) {
+        let DeviceConstraint { match_attribute, distinct_attribute, .. } = &self.constraints[index];
+        (match_attribute.as_deref().or(distinct_attribute.as_deref()).unwrap_or_default(), match_attribute.is_some())
+    }
+    /// Returns the devices and shares that are allocated to this claim.
+    pub(crate) fn devices_in_use(&self) -> impl Iterator<Item = &DeviceUse> {
         self.allocation.iter().flat_map(|allocation| &allocation.devices)
     }
     /// Returns true if the claim is reserved for the pod with this UID.
@@ -163,9 +189,12 @@ fn device_count(mode: Option<&str>, count: Option<i64>) -> Option<usize> {
     (mode != Some("All")).then(|| usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX))
 }
 
-fn requested_capacity(capacity: Option<CapacityRequirements>) -> Vec<(SmolStr, Quantity)> {
-    let requests = capacity.and_then(|capacity| capacity.requests).unwrap_or_default();
-    requests.into_iter().filter_map(|(name, amount)| Some((name.into(), amount.0.parse().ok()?))).collect()
+fn requested_capacity(capacity: Option<CapacityRequirements>) -> Amounts {
+    parse_amounts(capacity.and_then(|capacity| capacity.requests))
+}
+
+fn parse_amounts(amounts: Option<BTreeMap<String, ApiQuantity>>) -> Amounts {
+    amounts.into_iter().flatten().filter_map(|(name, amount)| Some((name.into(), amount.0.parse().ok()?))).collect()
 }
 
 /// A DeviceClass.

@@ -1,21 +1,25 @@
 //! Extended resources that are backed by a DeviceClass. A node without a device plugin for such a resource can provide
 //! it through a claim, which is created once the pod has been placed on that node.
 
-use super::DeviceObjects;
 use super::allocator::Allocator;
+use super::budget::Budget;
 use super::claim::{DeviceRequest, ResourceClaim};
+use super::{DeviceArgs, DeviceObjects};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use kybern_client::store::NamespacedName;
 use smol_str::{SmolStr, format_smolstr};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// Prefix of the implicit extended resource name that every class has. The class name follows it.
 const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 /// Maximum number of characters from a pod's name that are used in the name of its claim.
 const MAX_POD_NAME_CHARS: usize = 200;
+/// Maximum number of subrequests in `firstAvailable`.
+const MAX_ALTERNATIVES: usize = 8;
 
 /// Returns true if a node has a device plugin for a resource. When a plugin is removed, its resource stays in
 /// `allocatable` with an amount of 0.
@@ -86,19 +90,22 @@ impl DeviceObjects {
     /// Prepares the allocation of a pod's claims and extended resources.
     ///
     /// # Errors
-    /// If a class does not exist.
+    /// If a class does not exist, or the claims are too large.
     pub(crate) fn node_allocator<'a>(
         &'a self,
         pod: &'a PodInfo,
         claims: &[Arc<ResourceClaim>],
+        args: DeviceArgs,
     ) -> Result<NodeAllocator<'a>, String> {
+        let budget = Rc::new(Budget::new(args.filter_timeout));
         let class_backed_resources = pod.template.extended_requests.iter().map(|extended| &extended.resource);
         let class_backed_resources: BTreeSet<&SmolStr> =
             class_backed_resources.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
         // The default node has no device plugins, so its claim covers all of these resources.
         let all_claims = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
-        let with_extended = self.allocator(&all_claims.collect::<Vec<_>>())?;
-        let without_extended = if class_backed_resources.is_empty() { None } else { Some(self.allocator(claims)?) };
+        let with_extended = Allocator::new(self, &all_claims.collect::<Vec<_>>(), &budget)?;
+        let without_extended =
+            if class_backed_resources.is_empty() { None } else { Some(Allocator::new(self, claims, &budget)?) };
         Ok(NodeAllocator {
             devices: self,
             pod,
@@ -130,23 +137,33 @@ impl NodeAllocator<'_> {
         self.claims.is_empty() && self.with_extended.claims.is_empty()
     }
 
-    /// Checks that the devices can be allocated on a node.
+    /// Checks that the devices can be allocated on a node. Returns the node's score.
     ///
     /// # Errors
     /// The reason why the allocation fails.
-    pub(crate) fn check_node(&self, node: &NodeInfo) -> Result<(), String> {
+    pub(crate) fn check_node(&self, node: &NodeInfo) -> Result<usize, String> {
+        let budget = &self.with_extended.budget;
+        budget.start_node();
         let device_plugin_count =
             self.class_backed_resources.iter().filter(|resource| has_device_plugin(node, resource)).count();
-        let result = match &self.without_extended {
+        match &self.without_extended {
             Some(without_extended) if device_plugin_count == self.class_backed_resources.len() => {
-                without_extended.allocate(node)
+                score(without_extended, node)
             }
             Some(_) if device_plugin_count > 0 => {
                 let claims = self.claims.iter().cloned().chain(self.devices.extended_claim(self.pod, node));
-                self.devices.allocator(&claims.collect::<Vec<_>>())?.allocate(node)
+                score(&Allocator::new(self.devices, &claims.collect::<Vec<_>>(), budget)?, node)
             }
-            _ => self.with_extended.allocate(node),
-        };
-        result.map(drop)
+            _ => score(&self.with_extended, node),
+        }
     }
+}
+
+/// Allocates devices on a node. Each request with alternatives scores 8 points for its first one, 7 for its second one,
+/// and so on.
+fn score(allocator: &Allocator<'_>, node: &NodeInfo) -> Result<usize, String> {
+    let mut choices = allocator.allocate(node)?;
+    choices.dedup_by_key(|choice| (choice.alternative.claim, choice.alternative.request));
+    let subrequests = choices.iter().filter(|choice| allocator.spec(choice.alternative).name.contains('/'));
+    Ok(subrequests.map(|choice| MAX_ALTERNATIVES.saturating_sub(choice.alternative.rank)).sum())
 }

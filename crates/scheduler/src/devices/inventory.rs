@@ -1,152 +1,180 @@
-//! Tracks all allocatable devices and which of them are in use.
+//! Tracks all allocatable devices and how much of them is in use.
+//!
+//! Two things are consumed gradually: a counter that the partitions of a device share, and a capacity of a device that
+//! allows multiple allocations. The inventory keeps what is left of each as a *balance*.
 
-use super::claim::DeviceId;
+use super::capacity::Amounts;
+use super::claim::{DeviceId, DeviceUse};
+use super::pool::{self, Pool, PoolProblem};
+use super::selectors::SelectorCache;
 use super::slice::{Device, DeviceNodes, Slice};
 use crate::node::NodeInfo;
-use kybern_cel::device::DeviceSelector;
-use parking_lot::Mutex;
+use k8s_openapi::api::resource::v1::{DeviceTaint, DeviceTaintRuleSpec};
+use kybern_api::device_taints::rule_selects;
+use kybern_api::meta::quantity::Quantity;
+use kybern_api::placement::{NO_EXECUTE, NO_SCHEDULE};
 use smol_str::SmolStr;
-use std::collections::{HashMap, HashSet};
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Maximum number of cached selectors.
-const MAX_CACHED_SELECTORS: usize = 1024;
+/// An amount to take from the balance with this index.
+pub(super) type Charge = (usize, Quantity);
 
-const NOT_EVALUATED: u8 = 0;
-const NO_MATCH: u8 = 1;
-const MATCH: u8 = 2;
+/// The use of a device by allocated claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occupancy {
+    Free,
+    /// Claims have shares of the device, and more shares can be allocated.
+    Shared,
+    Exclusive,
+}
 
-/// A compiled CEL selector, with its cached result for each device.
+/// A device and its state.
 #[derive(Debug)]
-pub(crate) struct Selector {
-    program: Result<DeviceSelector, String>,
-    results: Vec<AtomicU8>,
+pub(super) struct InventoryEntry {
+    pub(super) device: Arc<Device>,
+    pub(super) occupancy: Occupancy,
+    /// The taints, from the device's slice and from rules, that a request must tolerate.
+    pub(super) taints: Vec<DeviceTaint>,
+    /// The counters that the device consumes while it is not free.
+    pub(super) counters: Vec<Charge>,
+    /// The balances of the device's capacities. Empty unless the device allows multiple allocations.
+    pub(super) capacity_balances: Range<usize>,
 }
 
-impl Selector {
-    fn new(source: &str, device_count: usize) -> Self {
-        Self {
-            program: DeviceSelector::compile(source),
-            results: (0..device_count).map(|_| AtomicU8::default()).collect(),
-        }
-    }
-}
-
-/// The devices of all complete pools, that is, pools whose ResourceSlices have all been observed. A device is
-/// identified by its position in `devices`.
+/// The devices of all complete and valid pools. A device is identified by its position in `entries`, which is also the
+/// order in which devices are tried.
 #[derive(Debug, Default)]
-pub(crate) struct Inventory {
-    devices: Vec<Arc<Device>>,
+pub(super) struct Inventory {
+    pub(super) entries: Vec<InventoryEntry>,
+    pub(super) balances: Vec<Quantity>,
+    pub(super) selectors: SelectorCache,
     positions: HashMap<DeviceId, usize>,
     by_node: HashMap<SmolStr, Vec<usize>>,
-    /// Devices that do not belong to a single node.
-    shared: Vec<usize>,
-    /// The nodes that can access a pool whose ResourceSlices are being updated.
-    nodes_with_changing_pools: Vec<DeviceNodes>,
-    in_use: Vec<bool>,
-    /// Number of claims that use each device.
-    use_counts: HashMap<DeviceId, u32>,
-    selectors: Mutex<HashMap<Arc<str>, Arc<Selector>>>,
+    /// The devices that do not belong to a single node. Consecutive devices with the same nodes form a group.
+    multi_node_groups: Vec<(DeviceNodes, Vec<usize>)>,
+    unusable_pools: Vec<(DeviceNodes, PoolProblem)>,
+    /// The [shares](DeviceUse::share) of each device that is in use, even if no slice has the device.
+    uses: HashMap<DeviceId, Vec<Option<Amounts>>>,
 }
 
 impl Inventory {
-    /// Rebuilds the inventory from all slices. Only the newest generation of a pool is used, and only if it is
-    /// complete.
-    pub(crate) fn rebuild<'a>(&mut self, slices: impl Iterator<Item = &'a Slice>) {
-        let mut pools: HashMap<(&SmolStr, &SmolStr), Vec<&Slice>> = HashMap::new();
-        slices.for_each(|slice| pools.entry((&slice.driver, &slice.pool)).or_default().push(slice));
-        *self = Self { use_counts: std::mem::take(&mut self.use_counts), ..Self::default() };
-        let mut pools: Vec<_> = pools.into_iter().collect();
-        pools.sort_by_key(|(name, _)| *name);
-        for (_, slices) in pools {
-            let newest_generation = slices.iter().map(|slice| slice.generation).max();
-            let current_slices: Vec<&Slice> =
-                slices.into_iter().filter(|slice| Some(slice.generation) == newest_generation).collect();
-            let mut seen_ids = HashSet::new();
-            let mut devices: Vec<&Arc<Device>> = current_slices.iter().flat_map(|slice| &slice.devices).collect();
-            let has_unique_names = devices.iter().all(|device| seen_ids.insert(&device.id));
-            if !has_unique_names || current_slices.iter().any(|slice| slice.slice_count != current_slices.len()) {
-                self.nodes_with_changing_pools.extend(devices.into_iter().map(|device| device.nodes.clone()));
-                self.nodes_with_changing_pools.dedup();
-                continue;
+    /// Rebuilds the inventory from all slices, which must be sorted by name, and all taint rules.
+    pub(super) fn rebuild<'a>(&mut self, slices: impl Iterator<Item = &'a Slice>, rules: &[&DeviceTaintRuleSpec]) {
+        *self = Self { uses: std::mem::take(&mut self.uses), ..Self::default() };
+        for pool in pool::gather(slices) {
+            match pool.problem() {
+                Some(problem) => self.unusable_pools.extend(pool.nodes().into_iter().map(|n| (n.clone(), problem))),
+                None => self.add_pool(&pool, rules),
             }
-            devices.sort_by(|a, b| a.id.device.cmp(&b.id.device));
-            devices.into_iter().for_each(|device| self.add_device(device));
+        }
+        self.selectors = SelectorCache::new(self.entries.len());
+    }
+
+    fn add_pool(&mut self, pool: &Pool<'_>, rules: &[&DeviceTaintRuleSpec]) {
+        let mut counter_balances = HashMap::new();
+        for counter in pool.counters() {
+            counter_balances.insert(counter.key(), self.balances.len());
+            self.balances.push(counter.amount);
+        }
+        let mut rules = rules.to_vec();
+        rules.retain(|rule| rule.device_selector.iter().flat_map(|s| &s.pool).all(|name| name == pool.name));
+        for device in pool.devices() {
+            let id = &device.id;
+            let device_rules = rules.iter().filter(|rule| rule_selects(rule, &id.driver, &id.pool, &id.device));
+            let taints = device.taints.iter().chain(device_rules.map(|rule| &rule.taint));
+            let first_balance = self.balances.len();
+            if device.is_shareable {
+                self.balances.extend(device.capacities.iter().map(|capacity| capacity.total));
+            }
+            self.add_entry(InventoryEntry {
+                device: Arc::clone(device),
+                occupancy: Occupancy::Free,
+                taints: taints
+                    .filter(|taint| matches!(taint.effect.as_str(), NO_SCHEDULE | NO_EXECUTE))
+                    .cloned()
+                    .collect(),
+                counters: device.counters.iter().map(|c| (counter_balances[&c.key()], c.amount)).collect(),
+                capacity_balances: first_balance..self.balances.len(),
+            });
         }
     }
-    fn add_device(&mut self, device: &Arc<Device>) {
-        let position = self.devices.len();
-        match &device.nodes {
-            DeviceNodes::One(node) => self.by_node.entry(node.clone()).or_default().push(position),
-            DeviceNodes::Selected(_) | DeviceNodes::All => self.shared.push(position),
+
+    fn add_entry(&mut self, entry: InventoryEntry) {
+        let (position, device) = (self.entries.len(), Arc::clone(&entry.device));
+        match (&device.nodes, self.multi_node_groups.last_mut()) {
+            (DeviceNodes::One(node), _) => self.by_node.entry(node.clone()).or_default().push(position),
+            (nodes, Some((group_nodes, positions))) if *nodes == *group_nodes => positions.push(position),
+            (nodes, _) => self.multi_node_groups.push((nodes.clone(), vec![position])),
         }
-        self.in_use.push(self.use_counts.contains_key(&device.id));
         self.positions.insert(device.id.clone(), position);
-        self.devices.push(Arc::clone(device));
+        self.entries.push(entry);
+        self.update_usage(&device.id);
     }
 
-    /// Increments the use count of a device.
-    pub(crate) fn acquire(&mut self, id: &DeviceId) {
-        *self.use_counts.entry(id.clone()).or_default() += 1;
-        self.set_in_use(id, true);
+    /// Records that a claim uses a device.
+    pub(super) fn acquire(&mut self, device_use: &DeviceUse) {
+        self.uses.entry(device_use.id.clone()).or_default().push(device_use.share.clone());
+        self.update_usage(&device_use.id);
     }
-    /// Decrements the use count of a device.
-    pub(crate) fn release(&mut self, id: &DeviceId) {
-        let Some(count) = self.use_counts.get_mut(id) else { return };
-        *count -= 1;
-        if *count == 0 {
-            self.use_counts.remove(id);
-            self.set_in_use(id, false);
+
+    /// Undoes [`Self::acquire`].
+    pub(super) fn release(&mut self, device_use: &DeviceUse) {
+        let Some(shares) = self.uses.get_mut(&device_use.id) else { return };
+        if let Some(index) = shares.iter().position(|share| *share == device_use.share) {
+            shares.swap_remove(index);
+        }
+        if shares.is_empty() {
+            self.uses.remove(&device_use.id);
+        }
+        self.update_usage(&device_use.id);
+    }
+
+    /// Updates a device's occupancy and balances from its uses.
+    fn update_usage(&mut self, id: &DeviceId) {
+        let Some(position) = self.positions.get(id) else { return };
+        let entry = &mut self.entries[*position];
+        let shares = self.uses.get(id).map(Vec::as_slice).unwrap_or_default();
+        let was_free = entry.occupancy == Occupancy::Free;
+        // A driver can change `allowMultipleAllocations` while the device is allocated.
+        entry.occupancy = match shares {
+            [] => Occupancy::Free,
+            _ if entry.device.is_shareable && shares.iter().all(Option::is_some) => Occupancy::Shared,
+            _ => Occupancy::Exclusive,
+        };
+        if was_free != shares.is_empty() {
+            for (index, amount) in &entry.counters {
+                let balance = &mut self.balances[*index];
+                *balance = if was_free { *balance - *amount } else { *balance + *amount };
+            }
+        }
+        for (index, capacity) in entry.capacity_balances.clone().zip(&entry.device.capacities) {
+            let amounts = shares.iter().flatten().filter_map(|share| capacity.amount_in(&id.driver, share));
+            self.balances[index] = amounts.fold(capacity.total, |left, amount| left - amount.max(Quantity::ZERO));
         }
     }
-    fn set_in_use(&mut self, id: &DeviceId, in_use: bool) {
-        if let Some(position) = self.positions.get(id) {
-            self.in_use[*position] = in_use;
-        }
-    }
-    /// Returns true if a device is in use.
-    pub(crate) fn is_in_use(&self, position: usize) -> bool {
-        self.in_use[position]
-    }
+
     /// Returns the device at this position.
-    pub(crate) fn device(&self, position: usize) -> &Device {
-        &self.devices[position]
-    }
-    /// Returns the devices that a node may be able to access: its local devices, and the shared devices.
-    pub(crate) fn candidate_devices(&self, node: &NodeInfo) -> [&[usize]; 2] {
-        [self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default(), &self.shared]
-    }
-    /// Returns true if the node can access a pool that is being updated. In that case, the node's list of devices is
-    /// incomplete.
-    pub(crate) fn has_changing_pool(&self, node: &NodeInfo) -> bool {
-        self.nodes_with_changing_pools.iter().any(|nodes| nodes.contains(node))
+    pub(super) fn device(&self, position: usize) -> &Device {
+        &self.entries[position].device
     }
 
-    /// Returns the compiled selector for a CEL expression.
-    pub(crate) fn selector(&self, source: &Arc<str>) -> Arc<Selector> {
-        let mut selectors = self.selectors.lock();
-        if selectors.len() >= MAX_CACHED_SELECTORS && !selectors.contains_key(source) {
-            selectors.clear();
+    /// Returns the positions of the devices that a node can access, in ascending order.
+    pub(super) fn devices_of(&self, node: &NodeInfo) -> Cow<'_, [usize]> {
+        let groups = self.multi_node_groups.iter().filter(|(nodes, _)| nodes.contains(node));
+        let mut lists = groups.map(|(_, positions)| positions).chain(self.by_node.get(&node.name));
+        let mut positions: Cow<'_, [usize]> = Cow::Borrowed(lists.next().map(Vec::as_slice).unwrap_or_default());
+        lists.for_each(|list| positions.to_mut().extend(list));
+        if let Cow::Owned(merged) = &mut positions {
+            merged.sort();
         }
-        let entry = selectors.entry(Arc::clone(source));
-        Arc::clone(entry.or_insert_with(|| Arc::new(Selector::new(source, self.devices.len()))))
+        positions
     }
-    /// Returns true if a selector matches a device.
-    ///
-    /// # Errors
-    /// The error message if the selector cannot be compiled or evaluated.
-    pub(crate) fn matches(&self, selector: &Selector, position: usize) -> Result<bool, String> {
-        let cached = &selector.results[position];
-        match cached.load(Ordering::Relaxed) {
-            NOT_EVALUATED => {}
-            result => return Ok(result == MATCH),
-        }
-        let program = selector.program.as_ref().map_err(Clone::clone)?;
-        let result = program
-            .matches(&self.device(position).selector_input, &mut 0)
-            .map_err(|e| format!("CEL runtime error: {e}"))?;
-        cached.store(if result { MATCH } else { NO_MATCH }, Ordering::Relaxed);
-        Ok(result)
+
+    /// Returns the problems of the pools that a node can access. Their devices are not in the inventory.
+    pub(super) fn pool_problems(&self, node: &NodeInfo) -> Vec<PoolProblem> {
+        self.unusable_pools.iter().filter(|(nodes, _)| nodes.contains(node)).map(|(_, problem)| *problem).collect()
     }
 }

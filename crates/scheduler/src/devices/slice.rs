@@ -1,10 +1,11 @@
 //! ResourceSlices: the devices that drivers offer.
 
+use super::capacity::{Amounts, Capacity, quantity_at};
 use super::claim::{DeviceId, DeviceRequest};
 use crate::node::NodeInfo;
 use crate::node_selector::term_matches;
 use k8s_openapi::api::core::v1::NodeSelector;
-use k8s_openapi::api::resource::v1::{DeviceTaint, DeviceToleration};
+use k8s_openapi::api::resource::v1::DeviceTaint;
 use kybern_api::json::Json;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::object::Object;
@@ -12,7 +13,7 @@ use kybern_api::tree;
 use kybern_cel::device::Device as SelectorInput;
 use kybern_json::Value;
 use serde::Deserialize;
-use smol_str::{SmolStr, format_smolstr};
+use smol_str::SmolStr;
 use std::sync::Arc;
 
 /// The nodes that can access a device.
@@ -40,69 +41,83 @@ impl DeviceNodes {
     }
 }
 
+/// An amount of a shared counter, which a pool provides or a device consumes.
+#[derive(Debug)]
+pub(super) struct Counter {
+    pub(super) set: SmolStr,
+    name: SmolStr,
+    pub(super) amount: Quantity,
+}
+
+impl Counter {
+    /// Reads a list of counter sets, whose names are in the field `name_field`.
+    fn read_all(sets: &[Value], name_field: &str) -> Vec<Self> {
+        let mut counters = Vec::new();
+        for set in sets {
+            counters.extend(tree::entries(set, "counters").map(|(name, counter)| Self {
+                set: tree::text(set, name_field).into(),
+                name: SmolStr::new(name),
+                amount: quantity_at(counter, "value").unwrap_or(Quantity::ZERO).max(Quantity::ZERO),
+            }));
+        }
+        counters
+    }
+    /// Returns the names that identify the counter in its pool.
+    pub(super) fn key(&self) -> (&str, &str) {
+        (&self.set, &self.name)
+    }
+}
+
 /// A device.
 #[derive(Debug)]
 pub(crate) struct Device {
-    pub(crate) id: DeviceId,
-    pub(crate) nodes: DeviceNodes,
+    pub(super) id: DeviceId,
+    pub(super) nodes: DeviceNodes,
     /// The device's attributes and capacities, for selectors and constraints.
-    pub(crate) selector_input: SelectorInput,
-    taints: Vec<DeviceTaint>,
-    /// The capacities, by fully qualified name (`domain/name`).
-    capacity: Vec<(SmolStr, Quantity)>,
-    /// False if the device uses a feature that the scheduler does not support: multiple allocations, consumed counters
-    /// or binding conditions.
-    is_supported: bool,
+    pub(super) selector_input: SelectorInput,
+    pub(super) taints: Vec<DeviceTaint>,
+    pub(super) capacities: Vec<Capacity>,
+    /// `consumesCounters`
+    pub(super) counters: Vec<Counter>,
+    /// `allowMultipleAllocations`
+    pub(super) is_shareable: bool,
+    /// True if an allocation can only be used on the node that it was made for.
+    pub(super) binds_to_node: bool,
+    pub(super) binding_conditions: Vec<Value>,
+    pub(super) binding_failure_conditions: Vec<Value>,
 }
 
 impl Device {
     fn read(id: DeviceId, nodes: DeviceNodes, device: &Value) -> Result<Self, kybern_json::Error> {
         let to_error = |error: String| <kybern_json::Error as serde::de::Error>::custom(error);
-        let qualify = |name: &String| match name.contains('/') {
-            true => SmolStr::new(name),
-            false => format_smolstr!("{}/{name}", id.driver),
-        };
-        let capacity = tree::entries(device, "capacity")
-            .filter_map(|(name, amount)| Some((qualify(name), Quantity::from_value(amount.get("value")?).ok()?)));
-        let has_items = |key: &str| !tree::list(device, key).is_empty();
         Ok(Self {
-            capacity: capacity.collect(),
             selector_input: SelectorInput::from_json(&id.driver, Json::from(device)).map_err(to_error)?,
             taints: device.get("taints").map_or(Ok(Vec::new()), Vec::deserialize)?,
-            is_supported: !has_items("consumesCounters")
-                && !has_items("bindingConditions")
-                && !tree::flag(device, "allowMultipleAllocations"),
+            capacities: tree::entries(device, "capacity").map(|(name, value)| Capacity::read(name, value)).collect(),
+            counters: Counter::read_all(tree::list(device, "consumesCounters"), "counterSet"),
+            is_shareable: tree::flag(device, "allowMultipleAllocations"),
+            binds_to_node: tree::flag(device, "bindsToNode"),
+            binding_conditions: tree::list(device, "bindingConditions").to_vec(),
+            binding_failure_conditions: tree::list(device, "bindingFailureConditions").to_vec(),
             nodes,
             id,
         })
     }
-    /// Returns true if the scheduler supports the device's features and the request tolerates its taints. Does not
-    /// check whether the device is free.
-    pub(crate) fn is_usable_for(&self, request: &DeviceRequest) -> bool {
-        let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
-        let is_tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
-        self.is_supported && self.taints.iter().filter(blocks_scheduling).all(is_tolerated)
+    pub(super) fn has_binding_conditions(&self) -> bool {
+        !self.binding_conditions.is_empty()
     }
-    /// Returns true if the device has the capacity that a request needs.
-    pub(crate) fn has_capacity(&self, request: &DeviceRequest) -> bool {
-        let has_name = |qualified: &str, name: &str| {
-            qualified == name
-                || qualified.strip_prefix(self.id.driver.as_str()).and_then(|n| n.strip_prefix('/')) == Some(name)
+    /// Returns the amount of each capacity that a request consumes, or `None` if the device cannot satisfy the request
+    /// even when it is unused.
+    pub(super) fn consumed_capacity(&self, request: &DeviceRequest) -> Option<Amounts> {
+        let driver = &self.id.driver;
+        if !request.capacity.iter().all(|(name, _)| self.capacities.iter().any(|c| c.has_name(driver, name))) {
+            return None;
+        }
+        let consume = |capacity: &Capacity| {
+            Some((capacity.name.clone(), capacity.consumed_by(capacity.amount_in(driver, &request.capacity))?))
         };
-        let has_amount = |(name, amount): &(SmolStr, Quantity)| {
-            self.capacity.iter().any(|(capacity_name, capacity)| has_name(capacity_name, name) && capacity >= amount)
-        };
-        request.capacity.iter().all(has_amount)
+        self.capacities.iter().map(consume).collect()
     }
-}
-
-fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let is_empty_or_equal = |expected: Option<String>, actual: &str| expected.is_none_or(|expected| expected == actual);
-    let value = toleration.value.as_deref().unwrap_or_default();
-    is_empty_or_equal(non_empty(&toleration.effect), &taint.effect)
-        && is_empty_or_equal(non_empty(&toleration.key), &taint.key)
-        && (toleration.operator.as_deref() == Some("Exists") || value == taint.value.as_deref().unwrap_or_default())
 }
 
 /// A ResourceSlice.
@@ -113,7 +128,11 @@ pub(crate) struct Slice {
     pub(crate) generation: i64,
     /// The total number of slices that the pool has in this generation.
     pub(crate) slice_count: usize,
+    /// `None` if each device selects its own nodes.
+    pub(super) nodes: Option<DeviceNodes>,
     pub(crate) devices: Vec<Arc<Device>>,
+    /// The counters that the pool's devices share.
+    pub(super) counters: Vec<Counter>,
 }
 
 impl Slice {
@@ -133,6 +152,8 @@ impl Slice {
             generation: tree::int(spec, "pool.generation").unwrap_or_default(),
             slice_count: tree::int(spec, "pool.resourceSliceCount").and_then(|n| n.try_into().ok()).unwrap_or_default(),
             devices: tree::list(spec, "devices").iter().map(device).collect::<Result<_, _>>()?,
+            counters: Counter::read_all(tree::list(spec, "sharedCounters"), "name"),
+            nodes: (!per_device).then_some(slice_nodes),
             driver,
             pool,
         })

@@ -1,10 +1,12 @@
 //! Tests the allocation of devices to claims.
 
-use super::DeviceObjects;
 use super::claim::{DeviceClass, ResourceClaim};
 use super::slice::Slice;
+use super::{ClaimPlan, DeviceArgs, DeviceObjects};
 use crate::node::NodeInfo;
 use crate::testing;
+use kybern_api::environment::SystemIdGenerator;
+use kybern_api::tree;
 use kybern_client::store::NamespacedName;
 use kybern_json::{Value, json};
 
@@ -60,16 +62,16 @@ fn pod(claims: &[&str]) -> std::sync::Arc<crate::pod::PodInfo> {
     testing::pod(&json!({"metadata": {"name": "p", "namespace": "ml", "uid": "p"}, "spec": {"resourceClaims": claims}}))
 }
 
+fn plan_for(devices: &DeviceObjects, claims: &[&str], node_name: &str) -> Result<ClaimPlan, String> {
+    devices.plan_claims(&pod(claims), &node(node_name), DeviceArgs::default(), &SystemIdGenerator)
+}
+
 /// Returns the devices that the claims get on a node, or the reason why the allocation fails.
 fn allocate(devices: &DeviceObjects, claims: &[&str], node_name: &str) -> Result<Vec<String>, String> {
-    let claims = devices.claims_of(&pod(claims))?;
-    let allocator = devices.allocator(&claims)?;
-    let choices = allocator.allocate(&node(node_name))?;
-    let format_choice = |choice: &super::allocator::Choice| {
-        let device = &allocator.inventory.device(choice.device).id.device;
-        format!("{}={device}", allocator.request(*choice).name)
-    };
-    Ok(choices.iter().map(format_choice).collect())
+    let plan = plan_for(devices, claims, node_name)?;
+    let allocations = plan.updates.iter().flat_map(|update| &update.allocation);
+    let results = allocations.flat_map(|allocation| tree::list(allocation, "devices.results"));
+    Ok(results.map(super::cases::format_result).collect())
 }
 
 fn exact_request(name: &str, extra_fields: Value) -> Value {
@@ -264,8 +266,8 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
         "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"origin": "claim"}}}]});
     add_claim(&mut devices, "first", 1, &spec, &json!({}));
     add_claim(&mut devices, "second", 1, &spec, &json!({}));
-    let plan = devices.plan_claims(&pod(&["first"]), &node("b"));
-    let allocation = plan.0[0].allocation.clone().expect("an allocation");
+    let plan = plan_for(&devices, &["first"], "b").expect("a plan");
+    let allocation = plan.updates[0].allocation.clone().expect("an allocation");
     let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "b", "device": "d0"});
     assert_eq!(allocation["devices"]["results"], json!([result]));
     let config = allocation["devices"]["config"].as_array().expect("configuration");
@@ -286,7 +288,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     add_claim(&mut devices, "first", 4, &spec, &json!({}));
     assert!(is_free(&devices));
 
-    let plan = devices.plan_claims(&pod(&["first"]), &node("b"));
+    let plan = plan_for(&devices, &["first"], "b").expect("a plan");
     devices.assume(&plan);
     devices.finish_allocation(&plan, &[]);
     assert!(is_free(&devices), "a failed write releases the devices");
@@ -315,7 +317,7 @@ fn extended_resources_are_allocated_as_devices_of_their_class() {
         let allocatable = resources.iter().map(|resource| ((*resource).into(), 1)).collect();
         NodeInfo { allocatable, ..node(name) }
     };
-    let allocator = devices.node_allocator(&pod, &[]).expect("an allocator");
+    let allocator = devices.node_allocator(&pod, &[], DeviceArgs::default()).expect("an allocator");
     let cannot_allocate = Err("cannot allocate all claims".to_owned());
     let both_resources = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
     for (node, request_count, expected) in [
@@ -327,7 +329,7 @@ fn extended_resources_are_allocated_as_devices_of_their_class() {
     ] {
         let claim = devices.extended_claim(&pod, &node);
         assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), request_count);
-        assert_eq!(allocator.check_node(&node), expected, "{node:?}");
+        assert_eq!(allocator.check_node(&node).map(drop), expected, "{node:?}");
         assert!(claim.is_none_or(|claim| claim.name.name == "p-extended-resources-1"));
     }
 }
@@ -337,4 +339,48 @@ fn a_claim_that_a_pod_references_twice_is_allocated_once() {
     let mut devices = two_node_cluster();
     add_claim(&mut devices, "c", 1, &json!({"requests": [exact_request("r", json!({}))]}), &json!({}));
     assert_eq!(allocate(&devices, &["c", "c"], "b"), Ok(vec!["r=d0".to_owned()]));
+}
+
+#[test]
+fn a_share_counts_once_while_its_binding_is_in_progress() {
+    let mut devices = two_node_cluster();
+    let nic = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"queues": {"value": "2"}}});
+    add_slice(&mut devices, &slice("b", &json!([nic])));
+    devices.rebuild_inventory_if_stale();
+    let spec = json!({"requests": [exact_request("r", json!({"capacity": {"requests": {"queues": "1"}}}))]});
+    ["first", "x", "y"].iter().for_each(|name| add_claim(&mut devices, name, 1, &spec, &json!({})));
+    let free_shares =
+        |devices: &DeviceObjects| (1..=2).filter(|n| allocate(devices, &["x", "y"][..*n], "b").is_ok()).count();
+    let plan = plan_for(&devices, &["first"], "b").expect("a plan");
+    devices.assume(&plan);
+    assert_eq!(free_shares(&devices), 1);
+    add_claim(&mut devices, "first", 2, &spec, &json!({"allocation": plan.updates[0].allocation}));
+    assert_eq!(free_shares(&devices), 1);
+    add_claim(&mut devices, "first", 3, &spec, &json!({}));
+    assert_eq!(free_shares(&devices), 2);
+    let next_plan = plan_for(&devices, &["first"], "b").expect("a plan");
+    devices.assume(&next_plan);
+    devices.finish_allocation(&plan, &[2]);
+    assert_eq!(free_shares(&devices), 1, "the end of an earlier binding does not release the share");
+}
+
+#[test]
+fn an_exponential_search_ends_and_later_nodes_are_still_checked() {
+    let mut devices = two_node_cluster();
+    for (name, count) in [("small", 15), ("large", 16)] {
+        let node_devices: Vec<Value> = (0..count).map(|n| device(&format!("d{n}"), "new", n)).collect();
+        add_slice(&mut devices, &slice(name, &json!(node_devices)));
+    }
+    devices.rebuild_inventory_if_stale();
+    let requests: Vec<Value> = (0..16).map(|n| exact_request(&format!("r{n}"), json!({}))).collect();
+    let spec = json!({"requests": requests, "constraints": [{"distinctAttribute": "gpu.example.com/numa"}]});
+    add_claim(&mut devices, "c", 1, &spec, &json!({}));
+    let pod = pod(&["c"]);
+    let args = DeviceArgs { filter_timeout: std::time::Duration::from_secs(1), ..DeviceArgs::default() };
+    let allocator =
+        devices.node_allocator(&pod, &devices.claims_of(&pod).expect("claims"), args).expect("an allocator");
+    for _ in 0..20 {
+        assert_eq!(allocator.check_node(&node("small")), Err("timed out trying to allocate devices".into()));
+    }
+    assert_eq!(allocator.check_node(&node("large")), Ok(0));
 }

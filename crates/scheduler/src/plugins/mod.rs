@@ -24,6 +24,7 @@ pub(crate) use resources_fit::{FitArgs, ScoringStrategy};
 pub(crate) use topology_spread::default_topology_keys;
 pub(crate) use utilization::ResourceWeight;
 
+use crate::devices::DeviceArgs;
 use crate::framework::{FilterPlugin, ScorePlugin};
 use crate::pod::spec::TopologySpreadConstraint;
 use k8s_openapi::api::core::v1::NodeAffinity;
@@ -37,6 +38,7 @@ pub(crate) struct PluginArgs {
     /// The default topology spread constraints. If None, the system defaults are used.
     pub(crate) default_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
     pub(crate) added_affinity: Option<NodeAffinity>,
+    pub(crate) devices: DeviceArgs,
 }
 
 impl Default for PluginArgs {
@@ -47,6 +49,7 @@ impl Default for PluginArgs {
             affinity: AffinityArgs::default(),
             default_spread_constraints: None,
             added_affinity: None,
+            devices: DeviceArgs::default(),
         }
     }
 }
@@ -113,7 +116,12 @@ pub(crate) static PLUGINS: &[Plugin] = &[
         Some(|a| Box::new(inter_pod_affinity::InterPodAffinity { args: a.affinity })),
         Some(|a| Box::new(inter_pod_affinity::InterPodAffinity { args: a.affinity })),
     ),
-    plugin(dynamic_resources::NAME, 0, Some(|_| Box::new(dynamic_resources::DynamicResources)), None),
+    plugin(
+        dynamic_resources::NAME,
+        2,
+        Some(|a| Box::new(dynamic_resources::DynamicResources(a.devices))),
+        Some(|a| Box::new(dynamic_resources::DynamicResources(a.devices))),
+    ),
     plugin("DefaultPreemption", 0, None, None),
     plugin(
         "NodeResourcesBalancedAllocation",

@@ -1,10 +1,12 @@
 //! Reads and validates the plugin arguments in a profile's `pluginConfig`.
 
 use super::schema;
+use crate::devices::DeviceArgs;
 use crate::plugins::{AffinityArgs, FitArgs, ResourceWeight, ScoringStrategy};
 use crate::pod::spec::TopologySpreadConstraint;
 use crate::profile::ProfileSettings;
 use kybern_api::kind::Causes;
+use kybern_api::meta::time::parse_go_duration;
 use kybern_api::validate::Field;
 use std::time::Duration;
 
@@ -66,6 +68,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
                 settings.bind_timeout = Duration::from_secs(n.unsigned_abs().min(super::MAX_SECONDS));
             }
         }
+        "DynamicResources" => settings.args.devices = read_device_args(args, out),
         // DefaultPreemption is the only other plugin that takes arguments.
         _ => {
             let percentage = args.field("minCandidateNodesPercentage");
@@ -84,6 +87,23 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             }
         }
     }
+}
+
+fn read_device_args(args: &Field<'_, '_>, out: &mut Causes) -> DeviceArgs {
+    let mut devices = DeviceArgs::default();
+    for (name, timeout, min, message) in [
+        ("filterTimeout", &mut devices.filter_timeout, Duration::ZERO, "must be zero or positive"),
+        ("bindingTimeout", &mut devices.binding_timeout, Duration::from_secs(1), "must be at least 1 second"),
+    ] {
+        let field = args.field(name);
+        let Some(text) = field.value.as_str() else { continue };
+        match parse_go_duration(text).map(|nanos| u64::try_from(nanos).map(Duration::from_nanos)) {
+            Ok(Ok(duration)) if duration >= min => *timeout = duration.min(Duration::from_secs(super::MAX_SECONDS)),
+            Ok(_) => field.invalid(message, out),
+            Err(error) => field.invalid(&error, out),
+        }
+    }
+    devices
 }
 
 fn resource_weights(list: &Field<'_, '_>, out: &mut Causes) -> Vec<ResourceWeight> {

@@ -117,6 +117,9 @@ pub(super) fn plugin_args_type(plugin: &str) -> Option<FieldType> {
         "VolumeBinding" => {
             Object(&[("apiVersion", Str), ("kind", Str), ("bindTimeoutSeconds", Integer), ("shape", Any)])
         }
+        "DynamicResources" => {
+            Object(&[("apiVersion", Str), ("kind", Str), ("filterTimeout", Str), ("bindingTimeout", Str)])
+        }
         "DefaultPreemption" => Object(&[
             ("apiVersion", Str),
             ("kind", Str),

@@ -52,7 +52,10 @@ fn arguments_are_passed_to_their_plugins() {
         {"name": "DefaultPreemption", "args": {"minCandidateNodesAbsolute": 5}},
         {"name": "InterPodAffinity", "args": {"hardPodAffinityWeight": 40}},
         {"name": "VolumeBinding", "args": {"bindTimeoutSeconds": 3}},
+        {"name": "DynamicResources", "args": {"filterTimeout": "0s", "bindingTimeout": "1m30s"}},
     ]}));
+    let devices = settings.args.devices;
+    assert_eq!((devices.filter_timeout, devices.binding_timeout), (Duration::ZERO, Duration::from_secs(90)));
     assert_eq!(settings.args.fit.strategy, ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]));
     assert_eq!(settings.args.default_spread_constraints.as_ref().map(|s| s[0].max_skew), Some(2));
     assert_eq!(
@@ -73,6 +76,7 @@ fn errors_include_their_field_paths() {
                 {"name": "NodeResourcesFit", "args": {"scoringStrategy": {"type": "Best"}}},
                 {"name": "InterPodAffinity", "args": {"hardPodAffinityWeight": "much"}},
                 {"name": "Wrong"},
+                {"name": "DynamicResources", "args": {"filterTimeout": "-1s", "bindingTimeout": "5ms"}},
             ],
         }, {}],
         "extenders": [{"urlPrefix": "http://x"}],
@@ -87,6 +91,8 @@ fn errors_include_their_field_paths() {
         ("profiles[0].pluginConfig[0].args.scoringStrategy.type", "Unsupported value: \"Best\""),
         ("profiles[0].pluginConfig[1].args.hardPodAffinityWeight", "must be an integer"),
         ("profiles[0].pluginConfig[2].name", "the plugin takes no arguments"),
+        ("profiles[0].pluginConfig[3].args.filterTimeout", "must be zero or positive"),
+        ("profiles[0].pluginConfig[3].args.bindingTimeout", "must be at least 1 second"),
         ("profiles[1].schedulerName", "Duplicate value"),
         ("extenders", "not supported"),
     ] {
