@@ -52,6 +52,9 @@ struct Case {
     /// controllers that keep state between plans.
     #[serde(default)]
     before: Vec<i64>,
+    /// Like `without`, but the objects still exist at the times in `before`.
+    #[serde(default)]
+    deleted: Vec<String>,
     #[serde(default)]
     failure: Option<String>,
     #[serde(default)]
@@ -201,7 +204,7 @@ fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
+fn case_objects(file: &CaseFile, case: &Case, at: i64) -> Vec<Value> {
     let mut objects: Vec<Value> = file.objects.iter().chain(&case.objects).cloned().collect();
     let is_named = |o: &Value, name: &str| {
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
@@ -211,7 +214,7 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
         let object = objects.iter_mut().find(|o| is_named(o, target));
         merge(object.unwrap_or_else(|| panic!("{}: no {target}", case.name)), patch);
     }
-    for omitted in &case.without {
+    for omitted in case.without.iter().chain(case.deleted.iter().filter(|_| at == case.at)) {
         let index = objects.iter().position(|o| is_named(o, omitted));
         objects.remove(index.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
     }
@@ -219,7 +222,7 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
 }
 
 fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64, memory: &mut Memory) -> Value {
-    let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
+    let view = View::new(sources(&served_kinds(file), &case_objects(file, case, at)));
     let now = start_time().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
     let context = PlanContext { view: &view, now, steady_now: now, failure: case.failure.as_deref(), memory: &*memory };
     match (def.plan)(&context, &parse_key(&case.key)) {

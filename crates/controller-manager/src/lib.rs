@@ -14,6 +14,7 @@
 mod admission_watches;
 mod controller_refs;
 mod controllers;
+mod disruption_target;
 mod event_sources;
 mod extracts;
 mod hash;

@@ -10,6 +10,7 @@ mod csr;
 mod custom_resources;
 mod daemonset;
 mod deployment;
+pub(crate) mod device_taints;
 mod disruption;
 mod endpoints;
 mod flow_schemas;
@@ -111,6 +112,7 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         storage::ephemeral(),
         storage::expansion(),
         resource_claim::def(),
+        device_taints::def(),
         storage::claim_protection(),
         storage::volume_protection(),
         storage::attributes_class_protection(),

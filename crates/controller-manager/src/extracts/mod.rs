@@ -5,7 +5,7 @@ mod named_ports;
 
 pub(crate) use named_ports::{NamedPort, NamedPorts};
 
-use crate::controllers::{attach_detach, ingress, storage};
+use crate::controllers::{attach_detach, device_taints, ingress, storage};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kybern_api::codec::{members, nested_members};
 use kybern_api::meta::quantity::Quantity;
@@ -535,6 +536,9 @@ pub fn extract_fns(steady_clock: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         (typed::resource::<PersistentVolumeClaim>(), Arc::new(storage::claim_extract) as ExtractFn),
         (typed::resource::<StorageClass>(), Arc::new(storage::class_extract) as ExtractFn),
         (typed::resource::<VolumeAttachment>(), Arc::new(attach_detach::attachment_extract) as ExtractFn),
+        (typed::resource::<ResourceClaim>(), Arc::new(device_taints::extracts::claim) as ExtractFn),
+        (typed::resource::<ResourceSlice>(), Arc::new(device_taints::extracts::slice) as ExtractFn),
+        (typed::resource::<DeviceTaintRule>(), Arc::new(device_taints::extracts::rule) as ExtractFn),
         (typed::resource::<Ingress>(), Arc::new(ingress::extract) as ExtractFn),
         (
             typed::resource::<Node>(),

@@ -47,6 +47,8 @@
 - {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: foos.example.com}, spec: {group: example.com, names: {plural: foos, kind: Foo}}}
 # crd-finalizer
 - {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: bars.example.com, deletionTimestamp: "2029-12-31T23:59:59Z", finalizers: [customresourcecleanup.apiextensions.k8s.io]}, spec: {group: example.com, names: {plural: bars, kind: Bar}}}
+# device-taint-eviction-controller
+- {apiVersion: resource.k8s.io/v1, kind: DeviceTaintRule, metadata: {name: repair}, spec: {taint: {key: repair, effect: None}}}
 # resource-claim-controller
 - {apiVersion: resource.k8s.io/v1, kind: ResourceClaimTemplate, metadata: {name: gpus}, spec: {spec: {}}}
 - {kind: Pod, metadata: {name: device, uid: device}, spec: {resourceClaims: [{name: gpu, resourceClaimTemplateName: gpus}]}, status: {phase: Pending}}

@@ -1,9 +1,10 @@
 //! Marks the pods of unhealthy nodes as not ready, and deletes the pods that no longer tolerate their node's taints.
 
+use crate::disruption_target;
 use crate::extracts::PodExtract;
 use crate::indexes::PODS_BY_NODE;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition, Taint, Toleration};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, Taint, Toleration};
 use kybern_api::placement::tolerates;
 use kybern_client::store::Item;
 use kybern_client::typed;
@@ -133,21 +134,8 @@ fn scheduled_time(pod: &Pod) -> Option<Timestamp> {
 
 fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let mut updated = pod.clone();
-    let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
-    conditions.retain(|c| c.type_ != "DisruptionTarget" || c.status == "True");
-    if !conditions.iter().any(|c| c.type_ == "DisruptionTarget") {
-        conditions.push(PodCondition {
-            type_: "DisruptionTarget".into(),
-            status: "True".into(),
-            reason: Some("DeletionByTaintManager".into()),
-            message: Some("Taint manager: deleting due to NoExecute taint".into()),
-            last_transition_time: Some(context.time()),
-            observed_generation: pod.metadata.generation,
-            ..PodCondition::default()
-        });
-    }
-    plan.add_action(patch_object(pod, &updated, "status")?);
+    let message = "Taint manager: deleting due to NoExecute taint";
+    plan.add_action(disruption_target::mark(context, pod, "DeletionByTaintManager", message)?);
     plan.add_action(eviction_event(reference::<Pod>(&item.object), "Marking for deletion"));
     plan.add_action(delete(&typed::resource::<Pod>(), &item.object, None));
     Ok(plan)
