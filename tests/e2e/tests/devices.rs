@@ -3,7 +3,7 @@
 //! KYBERN_DEVICES must name the image built by `tests/devices/image.sh`.
 
 use kybern_e2e::{Namespace, ensure, eventually, require_env, run};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::process::Command;
 
 const DEVICE_PLUGIN_MANIFEST: &str = include_str!("../../devices/device-plugin.yaml");
@@ -16,6 +16,39 @@ metadata: {name: one}
 spec: {spec: {devices: {requests: [{name: device, exactly: {deviceClassName: example-devices}}]}}}
 ";
 
+/// A device for two pods that must be attached first, and a template for one share of it.
+const SHARED_DEVICE: &str = r"
+apiVersion: resource.k8s.io/v1
+kind: ResourceSlice
+metadata: {name: example-fabric}
+spec:
+  driver: devices.example.com
+  pool: {name: fabric, resourceSliceCount: 1}
+  allNodes: true
+  devices:
+  - name: shared
+    allowMultipleAllocations: true
+    capacity: {memory: {value: 2Gi}}
+    bindsToNode: true
+    bindingConditions: [Attached]
+    bindingFailureConditions: [Failed]
+---
+apiVersion: resource.k8s.io/v1
+kind: ResourceClaimTemplate
+metadata: {name: share}
+spec:
+  spec:
+    devices:
+      requests: [{name: device, exactly: {deviceClassName: example-devices, capacity: {requests: {memory: 1Gi}}}}]
+";
+
+const TAINT_RULE: &str = r"
+apiVersion: resource.k8s.io/v1
+kind: DeviceTaintRule
+metadata: {name: example-fabric}
+spec: {deviceSelector: {driver: devices.example.com, pool: fabric}, taint: {key: repair, effect: NoExecute}}
+";
+
 /// Deletes the driver's cluster-scoped objects when the test ends, even if it fails.
 struct Cleanup;
 
@@ -23,6 +56,7 @@ impl Drop for Cleanup {
     fn drop(&mut self) {
         for (kind, name) in [
             ("deviceclass", "example-devices"),
+            ("devicetaintrule,resourceslice", "example-fabric"),
             ("clusterrolebinding", "example-dra-driver"),
             ("clusterrole", "example-dra-driver"),
         ] {
@@ -108,6 +142,41 @@ fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
     true
 }
 
+/// Waits until the scheduler has allocated a pod's share, and reports the device as attached.
+fn attach_share(ns: &Namespace, pod: &str) {
+    eventually("the pod waits for its device", || {
+        let node = ns.jsonpath(&["pod", pod], "{.status.nominatedNodeName}")?;
+        ensure(!node.is_empty(), || "no nominated node".to_owned())
+    });
+    let claim = ns.jsonpath(&["pod", pod], "{.status.resourceClaimStatuses[0].resourceClaimName}").expect("the pod");
+    let share = ns.jsonpath(&["resourceclaim", &claim], "{.status.allocation.devices.results[0].shareID}");
+    let condition =
+        json!({"type": "Attached", "status": "True", "reason": "Test", "lastTransitionTime": "2030-01-01T00:00:00Z"});
+    let device = json!({"driver": "devices.example.com", "pool": "fabric", "device": "shared",
+        "shareID": share.expect("the claim"), "conditions": [condition]});
+    let patch = json!({"status": {"devices": [device]}}).to_string();
+    ns.run(&["patch", "resourceclaim", &claim, "--subresource=status", "--type=merge", "--patch", &patch]);
+}
+
+/// Runs two pods on one device, and evicts them with a DeviceTaintRule.
+fn share_and_taint_a_device(ns: &Namespace) {
+    let pods = ["left", "right"];
+    ns.apply(SHARED_DEVICE);
+    for name in pods {
+        ns.apply(&pod(name, "").replace("TemplateName: one", "TemplateName: share"));
+        attach_share(ns, name);
+    }
+    for name in pods {
+        ns.wait_until_ready(name);
+        assert_eq!(devices(ns, name).last().map(String::as_str), Some("shared"));
+    }
+    ns.apply(TAINT_RULE);
+    eventually("the pods are evicted and their claims are deleted", || {
+        let claims = ns.jsonpath(&["resourceclaims"], "{.items[*].metadata.name}")?;
+        ensure(claims.is_empty(), || claims.clone())
+    });
+}
+
 #[test]
 fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts() {
     let Some(_) = require_env(["KYBERN_DEVICES"]) else { return };
@@ -153,4 +222,5 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
     );
     // The deletion only completes once the driver has released the pods' claims.
     ns.run(&["delete", "pod", "first", "second", "--timeout=60s"]);
+    share_and_taint_a_device(&ns);
 }

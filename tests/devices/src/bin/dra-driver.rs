@@ -110,7 +110,7 @@ impl Driver {
                 pool_name: text(&result["pool"]),
                 device_name: text(&result["device"]),
                 cdi_device_ids: vec![format!("example.com/claimed={}-{}", claim.uid, text(&result["device"]))],
-                share_id: None,
+                share_id: result["shareID"].as_str().map(str::to_owned),
             })
             .collect();
         let file = cdi_file(&claim.uid);
