@@ -151,6 +151,7 @@ impl NodeAllocator<'_> {
                 score(without_extended, node)
             }
             Some(_) if device_plugin_count > 0 => {
+                budget.spend(self.pod.template.extended_requests.len() * self.with_extended.requests.len())?;
                 let claims = self.claims.iter().cloned().chain(self.devices.extended_claim(self.pod, node));
                 score(&Allocator::new(self.devices, &claims.collect::<Vec<_>>(), budget)?, node)
             }
