@@ -115,7 +115,8 @@ impl ResourceClaim {
     pub(crate) fn read(object: &Object) -> Result<Arc<Self>, kybern_json::Error> {
         let claim: ApiClaim = object.deserialize()?;
         let metadata = &object.metadata;
-        let (devices, status) = (claim.spec.devices.unwrap_or_default(), claim.status.unwrap_or_default());
+        let (devices, status) =
+            (claim.spec.and_then(|spec| spec.devices).unwrap_or_default(), claim.status.unwrap_or_default());
         let device_statuses = status.devices.unwrap_or_default();
         let allocation = status.allocation.map(|allocation| Allocation::read(allocation, &device_statuses));
         let configuration = devices
@@ -211,7 +212,7 @@ pub(crate) struct DeviceClass {
 impl DeviceClass {
     /// Decodes a class.
     pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
-        let spec = object.deserialize::<ApiClass>()?.spec;
+        let spec = object.deserialize::<ApiClass>()?.spec.unwrap_or_default();
         let configuration = spec.config.into_iter().flatten().map(|config| json!(config.opaque)).collect();
         Ok(Self {
             selectors: cel_expressions(spec.selectors),

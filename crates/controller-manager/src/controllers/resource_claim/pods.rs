@@ -109,7 +109,8 @@ fn create_claim(
         plan.add_event(EventRecord { involved_object, warning: true, reason: FAILED_CREATION.into(), message });
         return Ok(());
     };
-    let metadata = claim_template.spec.metadata.unwrap_or_default();
+    let template_spec = claim_template.spec.unwrap_or_default();
+    let metadata = template_spec.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME_ANNOTATION.into(), pod_claim.name.clone());
     let claim = ResourceClaim {
@@ -121,7 +122,7 @@ fn create_claim(
             owner_references: Some(vec![controller_reference::<Pod>(&pod.object)]),
             ..ObjectMeta::default()
         },
-        spec: claim_template.spec.spec,
+        spec: template_spec.spec,
         status: None,
     };
     let on_failure = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));
