@@ -3,7 +3,7 @@
 use crate::requests::{Collector, NO_TLS, NOT_OWNED, NOT_SERVED, Rejection};
 use crate::watches::Snapshot;
 use k8s_openapi::api::core::v1::ObjectReference;
-use kybern_api::ingress::{HostRecord, wildcard_for};
+use kybern_api::ingress::HostRecord;
 use kybern_api::object::Object;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_gateway::objects::{KINDS, Parsed};
@@ -25,7 +25,7 @@ pub(crate) fn collect(
     }
     let stores = Vec::from_iter(KINDS.iter().map(|kind| snapshot.store(kind.plural)));
     let model = Model::new(&Vec::from_iter(stores.iter().flat_map(Store::iter)), &mut ClusterView(snapshot));
-    let owners = record.gateway_claims().map(|claim| (claim.host.as_str(), claim.namespace)).collect();
+    let owners = record.gateway_claims().map(|claim| (hostname::key(claim.host), claim.namespace)).collect();
     let ownership = Ownership { model: &model, snapshot, owners };
     let mut by_uid = HashMap::<&str, Vec<(&Gateway<'_>, &Listener<'_>)>>::new();
     for gateway in &model.gateways {
@@ -63,7 +63,7 @@ fn secret_of(listener: &Listener<'_>) -> NamespacedName {
 struct Ownership<'a> {
     model: &'a Model<'a>,
     snapshot: &'a Snapshot,
-    /// The namespace of each host and wildcard on the nodes' addresses.
+    /// The namespace of each host and wildcard on the nodes' addresses, by its key.
     owners: HashMap<&'a str, &'a SmolStr>,
 }
 
@@ -88,11 +88,11 @@ impl Ownership<'_> {
     /// Checks that a host on the nodes' addresses belongs to the listener's namespace, or is entrusted to the listener.
     fn check_shared_host(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<(), Rejection> {
         let host = listener.spec.hostname.as_str();
-        let entry = self.owners.get_key_value(host).or_else(|| self.owners.get_key_value(wildcard_for(host)?.as_str()));
+        let entry = hostname::lookup_keys(host).find_map(|key| self.owners.get_key_value(key));
         let (&claimed, &owner) =
             entry.ok_or(("no namespace has claimed the host", "attach a route to the listener"))?;
-        let has_owners_route = |own: &Listener<'_>, name: &str| {
-            let mut routes = own.routes.iter().filter(|(_, hosts)| hosts.contains(&name));
+        let has_owners_route = |own: &Listener<'_>, key: &str| {
+            let mut routes = own.routes.iter().filter(|(_, hosts)| hosts.iter().any(|name| hostname::key(name) == key));
             routes.any(|(index, _)| self.model.routes[*index].object.header.name.namespace == *owner)
         };
         // A Gateway's namespace often owns the hosts of its ListenerSets, through a route that redirects to HTTPS.

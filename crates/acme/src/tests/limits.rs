@@ -5,7 +5,8 @@ use crate::settings::Settings;
 
 #[test]
 fn refusals_back_off_within_the_limits_of_the_ca() {
-    let mut attempt = Attempt { order: Some("url".into()), ..Attempt::default() };
+    let mut attempt = Attempt::default();
+    attempt.order = Some("url".into());
     attempt.fail("down".into(), false, 0, 0);
     assert_eq!((attempt.retry_at, attempt.order.is_some()), (15, true));
     let mut times = vec![0];
