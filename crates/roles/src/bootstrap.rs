@@ -16,7 +16,9 @@ use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled_object};
 fn controller_roles() -> Vec<ControllerRole> {
     kybern_controller_manager::roles()
         .into_iter()
-        .map(|r| ControllerRole { name: r.name.to_owned(), rules: r.rules.into_iter().map(to_rule).collect() })
+        .map(|r| (r.name, r.rules))
+        .chain([(kybern_acme::NAME, kybern_acme::rules())])
+        .map(|(name, rules)| ControllerRole { name: name.to_owned(), rules: rules.into_iter().map(to_rule).collect() })
         .collect()
 }
 

@@ -94,7 +94,11 @@ impl LeaderTasks {
         tracing::info!(term, "acquired leadership; starting controllers and scheduler");
         let bootstrapped = CancellationToken::new();
         let [for_scheduler, for_controllers] = [bootstrapped.clone(), bootstrapped.clone()];
+        let for_acme = bootstrapped.clone();
         let tasks = [
+            self.spawn("acme", &cancel, move |tasks, cancel| {
+                after_bootstrap(for_acme.clone(), cancel.clone(), tasks.run_acme(term, cancel))
+            }),
             self.spawn("certificate-rotation", &cancel, move |tasks, cancel| tasks.run_rotation(term, cancel)),
             self.spawn("scheduler", &cancel, move |tasks, cancel| {
                 after_bootstrap(for_scheduler.clone(), cancel.clone(), tasks.run_scheduler(term, cancel))
@@ -166,6 +170,17 @@ impl LeaderTasks {
             () = kybern_controller_manager::run(config, cancel) => {}
             () = publish_peer_ports(self.members.clone(), port_sender) => {}
         }
+    }
+
+    async fn run_acme(self, term: u64, cancel: CancellationToken) {
+        let config = kybern_acme::Config {
+            writer: Writer::new(self.transport_factory()(kybern_acme::NAME), kybern_acme::NAME, term),
+            custom_kinds: self.api.custom_kinds(),
+            clock: Arc::new(self.clock),
+            ids: Arc::new(SystemIdGenerator),
+            delays: kybern_acme::Delays::default(),
+        };
+        kybern_acme::run(config, cancel).await;
     }
 
     async fn run_rotation(self, term: u64, cancel: CancellationToken) {
