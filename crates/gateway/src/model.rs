@@ -39,7 +39,7 @@ pub trait Cluster {
 }
 
 /// The reason why a condition is false.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct Problem {
     pub(crate) reason: &'static str,
     pub(crate) message: String,

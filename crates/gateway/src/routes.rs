@@ -26,6 +26,7 @@ pub struct Route<'a> {
 }
 
 /// The result for one reference to a parent that Kybern serves.
+#[derive(Hash)]
 pub(crate) struct Attachment<'a> {
     pub(crate) reference: &'a spec::Reference,
     pub(crate) gateway: usize,

@@ -8,6 +8,7 @@ use kybern_api::ingress::gateway::{CONTROLLER, GROUP};
 use kybern_api::tree::{list, text};
 use kybern_json::{Value, json};
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The features in a GatewayClass's status, sorted as Gateway API requires.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
@@ -42,7 +43,15 @@ fn explicit_condition(name: &str, is_true: bool, reason: &str, message: &str) ->
 
 impl<'a> Model<'a> {
     /// Calls `visit` with Kybern's part of each object's status, which [`merge`] completes.
-    pub fn visit_statuses(&self, cluster: &mut dyn Cluster, visit: &mut dyn FnMut(&'a Header, Value)) {
+    ///
+    /// Leaves out the routes for which `is_current` returns true. It gets a hash of all that a route's status depends
+    /// on, apart from the route itself.
+    pub fn visit_statuses(
+        &self,
+        cluster: &mut dyn Cluster,
+        is_current: &mut dyn FnMut(&Header, u64) -> bool,
+        visit: &mut dyn FnMut(&'a Header, Value),
+    ) {
         for &class in &self.classes {
             let accepted = condition("Accepted", reject_parameters(class.spec.parameters_ref.as_ref()).as_ref());
             let features = Vec::from_iter(FEATURES.split(' ').map(|name| json!({"name": name})));
@@ -55,7 +64,12 @@ impl<'a> Model<'a> {
         }
         let mut gateways_by_policy = vec![BTreeSet::new(); self.policies.len()];
         for route in &self.routes {
-            visit(&route.object.header, self.route_status(route, &mut gateways_by_policy, cluster));
+            let unresolved = self.resolve_references(route, &mut gateways_by_policy, cluster);
+            let mut hasher = DefaultHasher::new();
+            (&route.attachments, &unresolved).hash(&mut hasher);
+            if !is_current(&route.object.header, hasher.finish()) {
+                visit(&route.object.header, route_status(route, unresolved.as_ref()));
+            }
         }
         let conflict = Problem::new("Conflicted", "an older BackendTLSPolicy has the same target");
         for (policy, gateways) in self.policies.iter().zip(gateways_by_policy) {
@@ -126,13 +140,13 @@ impl<'a> Model<'a> {
         json!({"name": listener.spec.name, "supportedKinds": kinds, "attachedRoutes": routes, "conditions": conditions})
     }
 
-    /// Returns a route's status, and adds its Gateways to the policies of its backends.
-    fn route_status(
+    /// Returns the first problem with a route's references, and adds its Gateways to the policies of its backends.
+    fn resolve_references(
         &self,
         route: &Route<'_>,
         gateways_by_policy: &mut [BTreeSet<usize>],
         cluster: &mut dyn Cluster,
-    ) -> Value {
+    ) -> Option<Problem> {
         let rules = || route.object.spec.rules.iter().filter(|_| route.is_served());
         let filters = || rules().flat_map(|rule| rule.all_filters());
         let unsupported = filters().find(|filter| !filter.is_supported());
@@ -152,17 +166,20 @@ impl<'a> Model<'a> {
             gateways_by_policy[*policy]
                 .extend(route.attachments.iter().filter(|a| a.rejection.is_none()).map(|a| a.gateway));
         }
-        let parents = Vec::from_iter(route.attachments.iter().map(|attachment| {
-            let mut reference = json!(attachment.reference);
-            if let Some(fields) = reference.as_object_mut() {
-                fields.retain(|_, value| !value.is_null());
-            }
-            let conditions =
-                [condition("Accepted", attachment.rejection.as_ref()), condition("ResolvedRefs", unresolved.as_ref())];
-            json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions})
-        }));
-        json!({"parents": parents})
+        unresolved
     }
+}
+
+fn route_status(route: &Route<'_>, unresolved: Option<&Problem>) -> Value {
+    let parents = Vec::from_iter(route.attachments.iter().map(|attachment| {
+        let mut reference = json!(attachment.reference);
+        if let Some(fields) = reference.as_object_mut() {
+            fields.retain(|_, value| !value.is_null());
+        }
+        let conditions = [condition("Accepted", attachment.rejection.as_ref()), condition("ResolvedRefs", unresolved)];
+        json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions})
+    }));
+    json!({"parents": parents})
 }
 
 /// Returns the conditions that a ListenerSet does not have.

@@ -14,14 +14,22 @@ use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, time_after};
 use kybern_reconcile::view::PlanContext;
 use serde::Deserialize;
 use smol_str::SmolStr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of annotations that are reported for one object.
 const MAX_EVENTS: usize = 10;
 
-/// The problems that have had their event, as UID and message.
-type Reported = BTreeSet<(SmolStr, String)>;
+/// The work that the next plan need not repeat.
+#[derive(Debug, Default, PartialEq)]
+struct Reported {
+    /// The problems that have had their event, as UID and message.
+    problems: BTreeSet<(SmolStr, String)>,
+    /// The routes that need no new status, by UID: their revision, and a hash of the status's other inputs. Comparing
+    /// thousands of stored statuses would take most of a plan's time.
+    routes: HashMap<SmolStr, (u64, u64)>,
+}
 
 #[derive(Default, Deserialize)]
 struct StatusView {
@@ -76,10 +84,10 @@ pub(super) fn plan_hosts(model: &Model<'_>, cluster: &mut ClusterView<'_>) -> Re
 }
 
 pub(super) fn plan_statuses(model: &Model<'_>, cluster: &mut ClusterView<'_>, context: &PlanContext<'_>) -> Plan {
-    let (mut plan, reported, mut current) = (Plan::none(), context.memory.get::<Reported>(), Reported::new());
+    let (mut plan, reported, mut current) = (Plan::none(), context.memory.get::<Arc<Reported>>(), Reported::default());
     for (object, reason, message) in problems(model, cluster) {
         let entry = (object.uid.clone(), message.clone());
-        if current.insert(entry.clone()) && !reported.contains(&entry) {
+        if current.problems.insert(entry.clone()) && !reported.problems.contains(&entry) {
             plan.add_event(EventRecord {
                 involved_object: event_reference(object),
                 warning: true,
@@ -88,18 +96,29 @@ pub(super) fn plan_statuses(model: &Model<'_>, cluster: &mut ClusterView<'_>, co
             });
         }
     }
-    plan.remember(current);
     let (now, mut patches) = (time_after(context.now, Duration::ZERO).to_string(), Vec::new());
-    model.visit_statuses(cluster, &mut |header, new| {
-        let Some(item) = context.view.store(GROUP, header.kind.plural).get(&header.name) else { return };
+    let stored = |header: &Header| context.view.store(GROUP, header.kind.plural).get(&header.name);
+    let mut is_current = |header: &Header, hash| {
+        let inputs = (stored(header).map_or(0, |item| item.object.revision), hash);
+        current.routes.insert(header.uid.clone(), inputs);
+        reported.routes.get(&header.uid) == Some(&inputs)
+    };
+    let mut outdated = Vec::new();
+    model.visit_statuses(cluster, &mut is_current, &mut |header, new| {
+        let Some(item) = stored(header) else { return };
         let old = item.object.deserialize::<StatusView>().unwrap_or_default().status;
-        patches.extend(status::merge(&old, new, item.object.metadata.generation, &now).map(|status| Action::Patch {
+        let Some(status) = status::merge(&old, new, item.object.metadata.generation, &now) else { return };
+        outdated.push(&header.uid);
+        patches.push(Action::Patch {
             to: ObjectRef::to(&header.kind.resource(), &item.object),
             subresource: "status",
             media_type: MERGE_PATCH,
             patch: json!({"metadata": {"resourceVersion": item.object.revision.to_string()}, "status": status}),
-        }));
+        });
     });
+    // Their patches may fail.
+    outdated.into_iter().for_each(|uid| _ = current.routes.remove(uid));
+    plan.remember(Arc::new(current));
     // A failure ends a batch. Retries start elsewhere, so that one object cannot hold up all that follow it.
     if context.failure.is_some() && !patches.is_empty() {
         let start = context.steady_now.subsec_microsecond().unsigned_abs() as usize % patches.len();
