@@ -1,7 +1,7 @@
 //! Applies the cluster's Ingresses and Gateways to the proxy, and keeps their ports open.
 
 use crate::backend::{EndpointFilter, service_of};
-use crate::gateway::{self, GatewayCaches, GatewayWatches};
+use crate::gateway::{self, GatewayCaches, GatewayTable, GatewayWatches};
 use crate::listeners::{Config, PortRole};
 use crate::metrics::Metrics;
 use crate::ports::{OpenPorts, PortServer};
@@ -186,6 +186,12 @@ pub(crate) fn notify_on_change(informer: &Informer, changed: &Arc<Notify>, is_re
     }));
 }
 
+fn is_host_record(delta: &Delta) -> bool {
+    delta
+        .latest()
+        .is_some_and(|item| [HOSTS_CONFIG_MAP.1, CLAIMS_CONFIG_MAP.1].contains(&item.object.metadata.name.as_str()))
+}
+
 fn node_addresses(node: &Object) -> Vec<IpAddr> {
     list(&node.tree().unwrap_or_default(), "status.addresses")
         .iter()
@@ -210,7 +216,12 @@ impl Controller {
                 "cannot read the proxy's ConfigMaps yet; each host goes to its oldest Ingress, and no other proxy is trusted"
             );
         }
-        for informer in self.config_maps.iter().chain([&self.ingresses, &self.classes]) {
+        let hosts_changed = Arc::new(Notify::new());
+        for informer in &self.config_maps {
+            notify_on_change(informer, &hosts_changed, is_host_record);
+            notify_on_change(informer, &self.changed, |delta| !is_host_record(delta));
+        }
+        for informer in [&self.ingresses, &self.classes] {
             notify_on_change(informer, &self.changed, |_| true);
         }
         let (mut nodes, mut services) = (self.nodes.subscribe(), self.resolver.services.subscribe());
@@ -225,7 +236,13 @@ impl Controller {
                 () = self.resolver.secrets.changed() => true,
                 () = self.resolver.config_maps.changed() => true,
                 () = self.changed.notified() => {
-                    self.update_routes().await;
+                    self.update_routes(None).await;
+                    false
+                }
+                // Each new host changes two records, which the Gateways' part of the table does not depend on.
+                () = hosts_changed.notified() => {
+                    let gateways = self.gateway_watches.as_ref().map(|_| self.proxy.routes().gateways.clone());
+                    self.update_routes(gateways).await;
                     false
                 }
             };
@@ -289,13 +306,18 @@ impl Controller {
         (ingresses, owners)
     }
 
-    async fn update_routes(&mut self) {
-        self.resolver.set_policy(self.config_map(POLICY_CONFIG_MAP, ProxyPolicy::from_object).unwrap_or_default());
-        let mut state = self.build();
+    /// Replaces the table. If `gateways` is given, that part is not built again.
+    async fn update_routes(&mut self, gateways: Option<Arc<GatewayTable>>) {
+        if gateways.is_none() {
+            self.resolver.set_policy(self.config_map(POLICY_CONFIG_MAP, ProxyPolicy::from_object).unwrap_or_default());
+            self.resolver.secrets.mark_unused();
+            self.resolver.config_maps.mark_unused();
+        }
+        let mut state = self.build(gateways.clone());
         let new_watches = [self.resolver.secrets.new_watches(), self.resolver.config_maps.new_watches()].concat();
         if !new_watches.is_empty() {
             _ = tokio::time::timeout(NEW_SECRET_TIMEOUT, wait_for_sync(&new_watches)).await;
-            state = self.build();
+            state = self.build(gateways);
         }
         self.certificates.set(state.certificates);
         self.proxy.set_routes(state.table);
@@ -304,7 +326,7 @@ impl Controller {
         tracing::debug!("routes updated");
     }
 
-    fn build(&mut self) -> ProxyState {
+    fn build(&mut self, gateways: Option<Arc<GatewayTable>>) -> ProxyState {
         let store = self.ingresses.store();
         let (ingresses, owners) = self.served_ingresses(&store);
         let mut sockets = HashSet::new();
@@ -317,20 +339,8 @@ impl Controller {
             self.resolver.ingress_target(ingress, service, &tls_quota)
         });
         table.policy = self.resolver.policy.clone();
-        let node =
-            self.nodes.get(&self.node).filter(|node| node.object.metadata.label(api::NODE_LABEL) != Some("false"));
-        match node.filter(|_| !self.gateway_services.is_empty()) {
-            Some(node) => {
-                let watches = self
-                    .gateway_watches
-                    .get_or_insert_with(|| GatewayWatches::start(self.client.clone(), self.changed.clone()));
-                let node_ips = node_addresses(&node.object);
-                table.gateways = gateway::build(watches, &mut self.resolver, self.config, &node_ips);
-                table.gateways.pool_addresses = self.pool_addresses(&node_ips);
-                sockets.extend(&table.gateways.sockets);
-            }
-            None => (self.gateway_watches, self.resolver.gateway) = Default::default(),
-        }
+        table.gateways = gateways.unwrap_or_else(|| Arc::new(self.build_gateways()));
+        sockets.extend(&table.gateways.sockets);
         table.challenges = self.config_map(CHALLENGES_CONFIG_MAP, Challenge::list).unwrap_or_default();
         // A Gateway on the nodes' addresses gets certificates without an HTTP listener.
         if !table.gateways.tcp.is_empty() && table.challenges.iter().any(|challenge| challenge.gateway.is_none()) {
@@ -343,6 +353,22 @@ impl Controller {
             .map(|(host, names)| (host.clone(), names.iter().find_map(|name| secrets.certificate(name))))
             .collect();
         ProxyState { table, certificates, sockets }
+    }
+
+    fn build_gateways(&mut self) -> GatewayTable {
+        let node =
+            self.nodes.get(&self.node).filter(|node| node.object.metadata.label(api::NODE_LABEL) != Some("false"));
+        let Some(node) = node.filter(|_| !self.gateway_services.is_empty()) else {
+            (self.gateway_watches, self.resolver.gateway) = Default::default();
+            return GatewayTable::default();
+        };
+        let watches = self
+            .gateway_watches
+            .get_or_insert_with(|| GatewayWatches::start(self.client.clone(), self.changed.clone()));
+        let node_ips = node_addresses(&node.object);
+        let mut table = gateway::build(watches, &mut self.resolver, self.config, &node_ips);
+        table.pool_addresses = self.pool_addresses(&node_ips);
+        table
     }
 
     /// Reads the Gateways' pool addresses from their Services, which are known before the Gateways are.

@@ -101,7 +101,7 @@ pub struct Table {
     catch_all: HostRoutes,
     default_target: Option<Arc<Target>>,
     regexes: Regexes,
-    pub(crate) gateways: GatewayTable,
+    pub(crate) gateways: Arc<GatewayTable>,
     pub(crate) policy: Arc<ProxyPolicy>,
     pub(crate) challenges: Vec<Challenge>,
     /// Each owned host with the Secrets that may contain its certificate, in order of preference.

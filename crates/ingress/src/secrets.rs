@@ -69,11 +69,14 @@ impl ObjectWatches {
     pub(crate) fn new_watches(&self) -> Vec<Arc<Informer>> {
         self.entries.values().filter(|entry| entry.is_new).map(|entry| entry.informer.clone()).collect()
     }
-    /// Stops watching the objects that nobody has asked for since the last call.
+    pub(crate) fn mark_unused(&mut self) {
+        self.entries.values_mut().for_each(|entry| entry.is_used = false);
+    }
+    /// Stops watching the objects that nobody has asked for since the last call of [`Self::mark_unused`].
     pub(crate) fn remove_unused(&mut self) {
         self.entries.retain(|_, entry| {
             entry.is_new = false;
-            std::mem::take(&mut entry.is_used)
+            entry.is_used
         });
     }
 
