@@ -76,3 +76,26 @@ cases:
           - {with: {status: {conditions: [{reason: Accepted}]}}}
           - {with: {status: {addresses: [{value: 10.0.0.1}], conditions: [{observedGeneration: 3}, {reason: Programmed}, {reason: ResolvedRefs}]}}}
           - {with: {status: {parents: [{controllerName: kybern.io/gateway}]}}}
+  - name: a status that was not written is tried again
+    key: "status "
+    before: [0]
+    want: [{batch: [{}, {}, {with: {status: {parents: [{}]}}}]}]
+  - name: a route whose status is up to date is not written
+    key: "status "
+    with: &accepted
+      HTTPRoute r:
+        metadata: {generation: 1}
+        status:
+          parents:
+            - parentRef: {name: g}
+              controllerName: kybern.io/gateway
+              conditions:
+                - {type: Accepted, reason: Accepted, status: "True", message: "", observedGeneration: 1, lastTransitionTime: "2030-01-01T00:00:00Z"}
+                - {type: ResolvedRefs, reason: ResolvedRefs, status: "True", message: "", observedGeneration: 1, lastTransitionTime: "2030-01-01T00:00:00Z"}
+    want: [{batch: [{}, {}]}]
+  - name: an unchanged route gets a new status when its Gateway is deleted
+    key: "status "
+    with: *accepted
+    before: [0]
+    deleted: [Gateway g]
+    want: [{batch: [{}, {with: {status: {parents: []}}}]}]
