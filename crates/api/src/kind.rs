@@ -373,8 +373,8 @@ pub struct Context<'a> {
     pub subresource: &'a str,
     /// Wall-clock time of the request.
     pub now: jiff::Timestamp,
-    /// True when services have IPv6 addresses in addition to IPv4 ones.
-    pub dual_stack: bool,
+    /// The families in which the cluster has addresses for Services.
+    pub service_families: crate::net::IpFamilies,
 }
 
 /// A range from which values are allocated to objects. Each value is unique in the cluster.

@@ -1,6 +1,6 @@
 //! IP families, single-stack and dual-stack CIDRs, and the names used by ServiceCIDR and IPAddress objects.
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -32,7 +32,7 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
-    /// Both families, with the preferred one (IPv4) first.
+    /// Both families, IPv4 first.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
     /// Returns the family of an address.
@@ -53,6 +53,14 @@ impl IpFamily {
         Self::ALL.into_iter().find(|f| f.as_str() == name)
     }
 
+    /// Returns the address on which a socket receives for all addresses of this family.
+    pub fn unspecified(self) -> IpAddr {
+        match self {
+            Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
+            Self::V6 => Ipv6Addr::UNSPECIFIED.into(),
+        }
+    }
+
     /// Returns the other family.
     pub fn other(self) -> Self {
         match self {
@@ -62,19 +70,65 @@ impl IpFamily {
     }
 }
 
-/// The address ranges for a cluster's pods or Services: an IPv4 range and, in a dual-stack cluster, an IPv6 range.
+/// The address families of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IpFamilies {
+    /// The family of the nodes' main addresses, and of Services that request no other.
+    pub primary: IpFamily,
+    /// True if the cluster has the other family too.
+    pub is_dual_stack: bool,
+}
+
+impl IpFamilies {
+    /// Only IPv4, which is the default.
+    pub const IPV4: Self = Self { primary: IpFamily::V4, is_dual_stack: false };
+    /// Both families, with IPv4 as the primary one.
+    pub const DUAL_STACK: Self = Self { primary: IpFamily::V4, is_dual_stack: true };
+
+    /// Returns the families, the primary one first.
+    pub fn as_slice(self) -> &'static [IpFamily] {
+        let both: &[IpFamily] = match self.primary {
+            IpFamily::V4 => &[IpFamily::V4, IpFamily::V6],
+            IpFamily::V6 => &[IpFamily::V6, IpFamily::V4],
+        };
+        if self.is_dual_stack { both } else { &both[..1] }
+    }
+}
+
+impl Default for IpFamilies {
+    fn default() -> Self {
+        Self::IPV4
+    }
+}
+
+/// The address ranges for a cluster's pods or Services: one range, or one per family in a dual-stack cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterCidrs {
-    /// The IPv4 range.
-    pub v4: Ipv4Net,
-    /// The IPv6 range of a dual-stack cluster.
-    pub v6: Option<Ipv6Net>,
+    /// The first range.
+    pub primary: IpNet,
+    /// The range in the other family.
+    pub secondary: Option<IpNet>,
 }
 
 impl ClusterCidrs {
-    /// Returns the ranges, IPv4 first.
+    /// Returns the ranges, the primary one first.
     pub fn ranges(self) -> impl Iterator<Item = IpNet> {
-        [Some(IpNet::V4(self.v4)), self.v6.map(IpNet::V6)].into_iter().flatten()
+        std::iter::once(self.primary).chain(self.secondary)
+    }
+
+    /// Returns the families of the ranges.
+    pub fn families(self) -> IpFamilies {
+        IpFamilies { primary: IpFamily::of(self.primary.addr()), is_dual_stack: self.secondary.is_some() }
+    }
+
+    /// Returns true if one of the ranges is an IPv6 range.
+    pub fn has_ipv6(self) -> bool {
+        self.range(IpFamily::V6).is_some()
+    }
+
+    /// Returns true if an address is in both these ranges and the `other` ones.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.ranges().any(|a| other.ranges().any(|b| ranges_overlap(a, b)))
     }
 
     /// Returns, for each range, the address that is `offset` above its network address.
@@ -88,6 +142,11 @@ impl ClusterCidrs {
     }
 }
 
+/// Returns true if two ranges have an address in common.
+pub fn ranges_overlap(a: IpNet, b: IpNet) -> bool {
+    a.contains(&b) || b.contains(&a)
+}
+
 /// Returns the address that is `offset` above the range's network address.
 pub fn address_at(range: IpNet, offset: u32) -> IpAddr {
     match range {
@@ -98,26 +157,29 @@ pub fn address_at(range: IpNet, offset: u32) -> IpAddr {
 
 impl From<Ipv4Net> for ClusterCidrs {
     fn from(v4: Ipv4Net) -> Self {
-        Self { v4, v6: None }
+        Self { primary: v4.into(), secondary: None }
     }
 }
 
-/// Parses the command-line form: `10.42.0.0/16` or `10.42.0.0/16,fd42::/56`.
+/// Parses the command-line form: `10.42.0.0/16`, `fd42::/56`, or both in either order with a comma between them.
 impl FromStr for ClusterCidrs {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (first, second) = text.split_once(',').map_or((text, None), |(a, b)| (a, Some(b)));
-        let v4: Ipv4Net = first.trim().parse().map_err(|_| format!("{first:?} is not an IPv4 range"))?;
-        let v6 = second.map(|t| t.trim().parse::<Ipv6Net>().map_err(|_| format!("{t:?} is not an IPv6 range")));
-        Ok(Self { v4: v4.trunc(), v6: v6.transpose()?.map(|n| n.trunc()) })
+        let parse = |t: &str| t.trim().parse().map(|n: IpNet| n.trunc()).map_err(|_| format!("{t:?} is not a range"));
+        let (primary, secondary) = (parse(first)?, second.map(parse).transpose()?);
+        if secondary.is_some_and(|range| range.addr().is_ipv4() == primary.addr().is_ipv4()) {
+            return Err(format!("{text:?} has two ranges of the same family"));
+        }
+        Ok(Self { primary, secondary })
     }
 }
 
 impl fmt::Display for ClusterCidrs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.v4)?;
-        self.v6.map_or(Ok(()), |v6| write!(f, ",{v6}"))
+        write!(f, "{}", self.primary)?;
+        self.secondary.map_or(Ok(()), |range| write!(f, ",{range}"))
     }
 }
 
@@ -126,11 +188,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cidrs_are_one_ipv4_range_and_an_optional_ipv6_range() {
-        for text in ["10.42.0.0/16", "10.42.0.0/16,fd42::/56"] {
+    fn cidrs_have_at_most_one_range_per_family() {
+        for text in ["10.42.0.0/16", "fd42::/56", "fd42::/56,10.42.0.0/16", "10.42.0.0/16,fd42::/56"] {
             assert_eq!(text.parse::<ClusterCidrs>().map(|s| s.to_string()).as_deref(), Ok(text));
         }
-        for text in ["", "fd42::/56", "10.42.0.0/16,10.43.0.0/16", "10.42.0.0/16,fd42::/56,fd43::/56", "10.42.0.0"] {
+        for text in
+            ["", "fd42::/56,fd43::/56", "10.42.0.0/16,10.43.0.0/16", "10.42.0.0/16,fd42::/56,fd43::/56", "10.42.0.0"]
+        {
             assert!(text.parse::<ClusterCidrs>().is_err(), "{text}");
         }
     }

@@ -95,7 +95,7 @@ fn without_type_meta(mut tree: Value) -> Value {
 fn create(def: &KindDef, version: &ServedVersion, body_type: BodyType, bytes: &[u8]) -> Value {
     let decoded = codec::decode_body(body_type, bytes, def, version, FieldValidation::Strict);
     let mut tree = decoded.unwrap_or_else(|e| panic!("{} {}: {e}", def.kind, String::from_utf8_lossy(bytes))).tree;
-    let ctx = Context { def, subresource: "", now: NOW.parse().expect("a time"), dual_stack: false };
+    let ctx = Context { def, subresource: "", now: NOW.parse().expect("a time"), service_families: Default::default() };
     def.strategy.prepare(&ctx, &mut tree, None);
     tree
 }

@@ -35,7 +35,7 @@ struct Case {
 
 /// Decodes and validates a body as the registry does, using only the steps that this crate implements.
 fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subresource: &str) -> (Value, Vec<String>) {
-    let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+    let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
     let bytes = body.to_string();
     let decoded = codec::decode_body(BodyType::Json, bytes.as_bytes(), def, &def.served[0], FieldValidation::Strict);
     let mut tree = decoded.unwrap_or_else(|e| panic!("{body}: {e}")).tree;
@@ -185,7 +185,8 @@ fn warnings_name_settings_that_are_deprecated_or_surprising() {
         ("", "nodes", "/spec/externalID", json!("x"), "spec.externalID: this field is deprecated"),
     ] {
         let def = kinds::find(group, plural).expect("a kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let body = with_changes(json!({"metadata": {"name": "a"}}), &change(pointer, value));
         let warnings = validate::warnings(&ctx, &decode_and_validate(def, &body, None, "").0, None);
         assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{plural}: {warnings:?}");
@@ -207,7 +208,12 @@ fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
             let mut defaulted_twice = defaulted_once.clone();
             def.strategy.set_defaults(&mut defaulted_twice);
             assert_eq!(defaulted_once, defaulted_twice, "{}", def.kind);
-            let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+            let ctx = Context {
+                def,
+                subresource: "",
+                now: jiff::Timestamp::UNIX_EPOCH,
+                service_families: Default::default(),
+            };
             let mut prepared = defaulted_once.clone();
             def.strategy.prepare(&ctx, &mut prepared, None);
             def.strategy.validate(&ctx, &prepared, None, &mut Vec::new());
@@ -229,7 +235,7 @@ fn long_list(item: impl Fn(usize) -> Value) -> Value {
 /// Validates an object both as a create and as an update, and computes its table cells.
 fn run_strategy(group: &str, plural: &str, subresource: &str, object: &Value) {
     let def = kinds::find(group, plural).expect("a kind");
-    let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+    let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
     let mut prepared = object.clone();
     def.strategy.prepare(&ctx, &mut prepared, Some(object));
     for old in [None, Some(object)] {

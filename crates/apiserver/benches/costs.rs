@@ -271,7 +271,7 @@ impl Stages {
         let mutate = |pod: &mut Value| chain.mutate(&request, Some(pod), &env).expect("the pod is admitted");
         measure_stage("mutating admission", pod, mutate);
         mutate(pod);
-        let context = Context { def: self.def, subresource: "", now: self.now, dual_stack: false };
+        let context = Context { def: self.def, subresource: "", now: self.now, service_families: Default::default() };
         let prepare_and_validate = |pod: &mut Value| {
             self.def.strategy.prepare(&context, pod, None);
             let mut causes = Vec::new();

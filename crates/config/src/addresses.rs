@@ -2,46 +2,60 @@
 
 use anyhow::{Context, Result, bail};
 use kybern_api::meta::names;
-use kybern_api::net::ClusterCidrs;
+use kybern_api::net::{ClusterCidrs, IpFamily};
 use kybern_node_network::node_address::default_route_address;
 use kybern_support::defaults;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 /// A flag that sets one of the cluster's address ranges.
-pub(super) struct CidrFlag {
+struct CidrFlag {
     name: &'static str,
     default: &'static str,
-    /// An example of the IPv6 range that dual-stack adds, for error messages.
-    ipv6_example: &'static str,
+    /// The default if the other flag's first range is an IPv6 range.
+    ipv6_default: &'static str,
     /// Maximum prefix lengths for IPv4 and IPv6. A longer prefix would leave too few addresses.
     max_prefix_lens: (u8, u8),
 }
 
 /// The pod range. Each node gets a /24 and a /64 from it.
-pub(super) const POD_CIDR_FLAG: CidrFlag = CidrFlag {
+const POD_CIDR_FLAG: CidrFlag = CidrFlag {
     name: "cluster-cidr",
     default: defaults::CLUSTER_CIDR,
-    ipv6_example: "fd42::/56",
+    ipv6_default: defaults::CLUSTER_CIDR_IPV6,
     max_prefix_lens: (24, 64),
 };
 
 /// The Service range. Its tenth address is reserved for the cluster's DNS.
-pub(super) const SERVICE_CIDR_FLAG: CidrFlag = CidrFlag {
+const SERVICE_CIDR_FLAG: CidrFlag = CidrFlag {
     name: "service-cidr",
     default: defaults::SERVICE_CIDR,
-    ipv6_example: "fd43::/112",
+    ipv6_default: defaults::SERVICE_CIDR_IPV6,
     max_prefix_lens: (28, 124),
 };
 
-pub(super) fn parse_cidrs(flag: &CidrFlag, value: Option<String>) -> Result<ClusterCidrs> {
-    let text = value.unwrap_or_else(|| flag.default.to_owned());
-    let CidrFlag { name, default, ipv6_example, max_prefix_lens: (max_v4, max_v6) } = flag;
+/// Parses `--cluster-cidr` and `--service-cidr`. Their first ranges determine the cluster's primary family. The
+/// machine's addresses never do, because during a boot it may get one family before the other.
+pub(super) fn cluster_ranges(pods: Option<String>, services: Option<String>) -> Result<(ClusterCidrs, ClusterCidrs)> {
+    let given = pods.as_ref().or(services.as_ref()).and_then(|text| text.parse::<ClusterCidrs>().ok());
+    let family = given.unwrap_or_default().families().primary;
+    let pods = parse_cidrs(&POD_CIDR_FLAG, pods, family)?;
+    let services = parse_cidrs(&SERVICE_CIDR_FLAG, services, family)?;
+    if services.families().primary != family {
+        bail!("--service-cidr {services}: must begin with an {} range, as --cluster-cidr does", family.as_str());
+    }
+    Ok((pods, services))
+}
+
+fn parse_cidrs(flag: &CidrFlag, value: Option<String>, family: IpFamily) -> Result<ClusterCidrs> {
+    let text =
+        value.unwrap_or_else(|| if family == IpFamily::V4 { flag.default } else { flag.ipv6_default }.to_owned());
+    let CidrFlag { name, default, ipv6_default, max_prefix_lens: (max_v4, max_v6) } = flag;
     let Ok(cidrs) = text.parse::<ClusterCidrs>() else {
         bail!(
-            "--{name} {text}: must be an IPv4 network such as {default}, or for dual-stack an IPv4 and an IPv6 network: {default},{ipv6_example}"
+            "--{name} {text}: must be a network such as {default} or {ipv6_default}, or for dual-stack one of each family: {default},{ipv6_default}"
         );
     };
-    if cidrs.v4.prefix_len() > *max_v4 || cidrs.v6.is_some_and(|v6| v6.prefix_len() > *max_v6) {
+    if cidrs.ranges().any(|range| range.prefix_len() > if range.addr().is_ipv4() { *max_v4 } else { *max_v6 }) {
         bail!("--{name} {text}: is too small; the longest prefixes are /{max_v4} and /{max_v6}");
     }
     Ok(cidrs)
@@ -67,23 +81,37 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     Ok(name)
 }
 
-/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route.
-pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
+/// Returns the machine's address in the cluster's primary `family`, and its address in the other family. They come from
+/// `--node-ip`, or else from the default route.
+pub(super) fn own_addresses(node_ip: Option<String>, family: IpFamily) -> Result<(IpAddr, Option<IpAddr>)> {
+    let name = family.as_str();
+    let remedy = format!("or set --cluster-cidr to an {} range", family.other().as_str());
     let Some(node_ip) = node_ip else {
-        let address =
-            default_route_address().context("this machine has no default route; set its address with --node-ip")?;
-        return Ok((address, None));
+        let context =
+            || format!("this machine has no default route for {name}; set its address with --node-ip, {remedy}");
+        return Ok((default_route_address(family).with_context(context)?, None));
     };
-    let (ipv4, ipv6) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
-    let context =
-        || format!("--node-ip {node_ip}: must be an IPv4 address, or two addresses (IPv4,IPv6) for dual-stack");
-    let ipv6 = ipv6.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
-    Ok((ipv4.trim().parse().with_context(context)?, ipv6))
+    let addresses = parse_addresses("node-ip", &node_ip)?;
+    // A machine on a loopback address has no peers, so its family does not matter.
+    let primary = addresses.iter().copied().find(|address| IpFamily::of(*address) == family || address.is_loopback());
+    let primary = primary
+        .with_context(|| format!("--node-ip {node_ip}: the cluster needs an {name} address; add one, {remedy}"))?;
+    Ok((primary, addresses.into_iter().find(|address| *address != primary)))
 }
 
-pub(super) fn validate_vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
+/// Parses one address, or one per family with a comma between them.
+fn parse_addresses(flag: &str, text: &str) -> Result<Vec<IpAddr>> {
+    let parsed: Option<Vec<IpAddr>> = text.split(',').map(|address| address.trim().parse().ok()).collect();
+    match parsed.as_deref() {
+        Some([only]) => Ok(vec![*only]),
+        Some([first, second]) if first.is_ipv4() != second.is_ipv4() => Ok(vec![*first, *second]),
+        _ => bail!("--{flag} {text}: must be an IP address, or two addresses (IPv4,IPv6) for dual-stack"),
+    }
+}
+
+pub(super) fn validate_vip(vip: Option<IpAddr>, node_ip: IpAddr) -> Result<Option<IpAddr>> {
     match vip {
-        Some(ip) if ip == IpAddr::V4(node_ip) => {
+        Some(ip) if ip == node_ip => {
             bail!("--vip {ip}: is this server's own address; choose an unused one")
         }
         Some(ip) if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() => {

@@ -37,9 +37,7 @@ pub use unused::missing_config_file;
 pub use webhooks::webhook_client;
 
 use crate::cli::{AgentArgs, ServerArgs};
-use addresses::{
-    POD_CIDR_FLAG, SERVICE_CIDR_FLAG, node_name, own_addresses, parse_cidrs, parse_upstream_dns, validate_vip,
-};
+use addresses::{cluster_ranges, node_name, own_addresses, parse_upstream_dns, validate_vip};
 use anyhow::{Context, Result, bail};
 use components::{component_warnings, parse_components, skipped_components, split_components_and_manifests};
 use kybern_api::meta::names;
@@ -53,7 +51,7 @@ use kybern_raftstore::node::ElectionTiming;
 use kybern_support::defaults;
 use kybern_support::telemetry::TelemetryConfig;
 use local_server::LocalServer;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// The configuration of a server.
@@ -75,7 +73,7 @@ pub struct ServerConfig {
     /// Name of this server.
     pub name: String,
     /// Address at which the other servers and the nodes reach this server.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// Port of the API.
     pub api_port: u16,
     /// Port for replication traffic.
@@ -139,12 +137,12 @@ pub struct AgentConfig {
     pub kubelet_root_dir: PathBuf,
     /// Name of the node.
     pub name: String,
-    /// IPv4 address of the node.
-    pub address: Ipv4Addr,
+    /// Address of the node in the cluster's primary family.
+    pub address: IpAddr,
     /// True if `address` is the source address of the default route, because `--node-ip` is not set.
     pub is_address_detected: bool,
-    /// IPv6 address of the node, for dual-stack.
-    pub ipv6_address: Option<Ipv6Addr>,
+    /// Address of the node in the other family, for dual-stack.
+    pub secondary_address: Option<IpAddr>,
     /// Node labels.
     pub labels: Vec<(String, String)>,
     /// Node taints, unparsed.
@@ -238,7 +236,8 @@ impl ServerConfig {
         for name in disabled_manifests.iter().filter(|name| !has_manifest(name.as_str())) {
             warnings.push(format!("--disable {name} has no effect: no component or manifest has this name"));
         }
-        let (address, _) = own_addresses(args.node_ip)?;
+        let (cluster_cidr, service_cidr) = cluster_ranges(args.cluster_cidr, args.service_cidr)?;
+        let (address, _) = own_addresses(args.node_ip, cluster_cidr.families().primary)?;
         Ok(Self {
             join_url: args.server,
             is_witness: args.witness,
@@ -254,9 +253,9 @@ impl ServerConfig {
             etcd_listen: args.etcd_listen.filter(|_| !args.witness),
             sans,
             vip: validate_vip(args.vip, address)?,
-            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
-            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
             node_ports: parse_node_ports(args.service_node_port_range.as_deref().unwrap_or(defaults::NODE_PORTS))?,
+            cluster_cidr,
+            service_cidr,
             kubeconfig: args.write_kubeconfig.unwrap_or_else(|| kybern_support::kubeconfig::DEFAULT_PATH.into()),
             kubeconfig_mode: args.write_kubeconfig_mode.map(parse_file_mode).transpose()?,
             scheduler: read_scheduler_settings(args.kube_scheduler_config)?,
@@ -324,7 +323,8 @@ impl AgentConfig {
         let labels = parse_pairs("node-label", "key=value", &lists::split_at_commas(&args.node_label))?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
         let is_address_detected = args.node_ip.is_none();
-        let (address, ipv6_address) = own_addresses(args.node_ip)?;
+        let (cluster_cidr, service_cidr) = cluster_ranges(args.cluster_cidr, args.service_cidr)?;
+        let (address, secondary_address) = own_addresses(args.node_ip, cluster_cidr.families().primary)?;
         let disable = args.disable;
         let system_reserved = parse_pairs("system-reserved", "resource=quantity", &args.system_reserved)?;
         Ok(Self {
@@ -352,14 +352,14 @@ impl AgentConfig {
             name: node_name(args.node_name, names::LABEL_MAX)?,
             address,
             is_address_detected,
-            ipv6_address,
+            secondary_address,
             labels,
             taints: lists::split_at_commas(&args.node_taint),
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),
             cgroup_driver: args.cgroup_driver,
             runtime_endpoint: args.runtime_endpoint,
-            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
-            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
+            cluster_cidr,
+            service_cidr,
             ingress_ports: (
                 args.ingress_http_port.unwrap_or(defaults::INGRESS_HTTP_PORT),
                 args.ingress_https_port.unwrap_or(defaults::INGRESS_HTTPS_PORT),

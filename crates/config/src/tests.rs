@@ -152,15 +152,24 @@ fn kubeconfig_mode_must_be_octal_and_readable_by_the_owner() {
 }
 
 #[test]
-fn a_node_has_an_ipv4_address_and_may_have_an_ipv6_one() {
-    let parse_node_ip =
-        |text: &str| own_addresses(Some(text.into())).ok().map(|(v4, v6)| (v4.to_string(), v6.is_some()));
-    assert_eq!(parse_node_ip("10.0.0.1"), Some(("10.0.0.1".into(), false)));
-    assert_eq!(parse_node_ip("10.0.0.1,fd00::1"), Some(("10.0.0.1".into(), true)));
-    assert_eq!(
-        (parse_node_ip("fd00::1"), parse_node_ip("10.0.0.1,10.0.0.2"), parse_node_ip("here")),
-        (None, None, None)
-    );
+fn the_ranges_determine_the_primary_address() {
+    for (pods, services, node_ip, expected) in [
+        (None, None, "10.0.0.1", "10.43.0.0/16 (10.0.0.1, None)"),
+        (None, None, "10.0.0.1,fd00::1", "(10.0.0.1, Some(fd00::1))"),
+        (Some("fd42::/56"), None, "fd00::1", "fd43::/112 (fd00::1, None)"),
+        (Some("fd42::/56,10.42.0.0/16"), None, "10.0.0.1,fd00::1", "(fd00::1, Some(10.0.0.1))"),
+        (Some("fd42::/56"), Some("10.43.0.0/16"), "fd00::1", "must begin with an IPv6 range"),
+        (None, None, "fd00::1", "set --cluster-cidr to an IPv6 range"),
+        (None, None, "10.0.0.1,10.0.0.2", "must be an IP address"),
+        (None, None, "here", "must be an IP address"),
+    ] {
+        let result =
+            cluster_ranges(pods.map(str::to_owned), services.map(str::to_owned)).and_then(|(pods, services)| {
+                Ok(format!("{services} {:?}", own_addresses(Some(node_ip.into()), pods.families().primary)?))
+            });
+        let text = result.unwrap_or_else(|error| error.to_string());
+        assert!(text.contains(expected), "{text}");
+    }
 }
 
 #[test]

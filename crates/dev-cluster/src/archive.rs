@@ -127,6 +127,7 @@ pub fn define_copy(file: &Path, mut new: Cluster, settings: &DevSettings) -> Res
         copy.extra_args.dual_stack == unchanged.extra_args.dual_stack,
         "--dual-stack: the saved cluster has no IPv6"
     );
+    ensure!(copy.extra_args.ipv6_only == unchanged.extra_args.ipv6_only, "--ipv6-only: the saved cluster uses IPv4");
     Ok(copy)
 }
 

@@ -5,12 +5,12 @@ use crate::owner::Owner;
 use crate::ports::PortMapping;
 use crate::user_kubeconfig::UserKubeconfig;
 use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use kybern_config::cli::DevExtraArgs;
 use kybern_node_agent::config::Paths;
 use kybern_support::defaults;
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// Directory for the clusters' data.
@@ -267,11 +267,27 @@ impl Cluster {
         Ipv4Addr::new(10, 89, self.subnet, 10)
     }
 
-    /// Returns the IPv6 address that corresponds to an IPv4 address in the cluster's network, or None without
-    /// dual-stack.
-    pub fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+    /// Returns the addresses and prefix lengths of an interface in the cluster's network, the primary one first. Even
+    /// in an IPv6-only cluster, an IPv4 `address` identifies the interface.
+    pub(crate) fn interface_addresses(&self, address: Ipv4Addr) -> Vec<IpNet> {
         let [_, _, subnet, host] = address.octets();
-        self.extra_args.dual_stack.then(|| Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()))
+        let ipv4 = IpNet::new_assert(address.into(), 24);
+        let ipv6 = IpNet::new_assert(Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()).into(), 64);
+        match (self.extra_args.ipv6_only, self.extra_args.dual_stack) {
+            (true, _) => vec![ipv6],
+            (false, true) => vec![ipv4, ipv6],
+            (false, false) => vec![ipv4],
+        }
+    }
+
+    /// Returns the first of the [`Self::interface_addresses`].
+    pub(crate) fn primary_address(&self, address: Ipv4Addr) -> IpAddr {
+        self.interface_addresses(address)[0].addr()
+    }
+
+    /// Returns the URL of the API on a server.
+    pub(crate) fn server_url(&self, server: &Host) -> String {
+        format!("https://{}", SocketAddr::new(self.primary_address(server.address), defaults::API_PORT))
     }
 
     /// Returns the hosts' default gateway.

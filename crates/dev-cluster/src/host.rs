@@ -19,20 +19,23 @@ pub const REGISTRIES_FILE: &str = "registries.yaml";
 
 /// Returns the command-line arguments for a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let first_server_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
+    let first_server_url = cluster.servers().next().map(|h| cluster.server_url(h)).unwrap_or_default();
     let mut args: Vec<String> = Vec::new();
     let mut add_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
     add_flag("data-dir", cluster.host_dir(host).display().to_string());
     add_flag("node-name", host.name.clone());
-    let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
-    add_flag("node-ip", format!("{}{ipv6}", host.address));
-    if cluster.extra_args.dual_stack {
-        add_flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
-        add_flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
+    let addresses: Vec<String> =
+        cluster.interface_addresses(host.address).iter().map(|a| a.addr().to_string()).collect();
+    add_flag("node-ip", addresses.join(","));
+    if cluster.extra_args.ipv6_only {
+        add_flag("cluster-cidr", defaults::CLUSTER_CIDR_IPV6.into());
+    } else if cluster.extra_args.dual_stack {
+        add_flag("cluster-cidr", format!("{},{}", defaults::CLUSTER_CIDR, defaults::CLUSTER_CIDR_IPV6));
+        add_flag("service-cidr", format!("{},{}", defaults::SERVICE_CIDR, defaults::SERVICE_CIDR_IPV6));
     }
     let is_first_server = cluster.servers().next() == Some(host);
     if !is_first_server {
-        add_flag("server", format!("https://{first_server_address}:{}", defaults::API_PORT));
+        add_flag("server", first_server_url);
     }
     match host.role {
         Role::Server => {
@@ -41,7 +44,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
                 add_flag("agent-token", cluster.agent_token.clone());
             }
             add_flag("tls-san", "127.0.0.1".into());
-            add_flag("vip", cluster.vip().to_string());
+            add_flag("vip", cluster.primary_address(cluster.vip()).to_string());
             add_flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
             args.insert(0, "server".into());
             if is_first_server {

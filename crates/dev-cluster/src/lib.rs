@@ -151,7 +151,7 @@ fn list() -> Result<()> {
             let pid = response.pids.get(&host.name).copied().unwrap_or(0);
             let role = if host.role == Role::Server { "server" } else { "node" };
             let status = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
-            println!("  {:<10} {:<6} {:<12} {status}", host.name, role, host.address);
+            println!("  {:<10} {:<6} {:<12} {status}", host.name, role, cluster.primary_address(host.address));
         }
     }
     Ok(())

@@ -70,7 +70,8 @@ pub fn start(cluster: &Cluster) -> Result<()> {
         outside::warn_about_obstacles(cluster);
     }
     let (servers, nodes) = (cluster.servers().count(), cluster.nodes().count());
-    println!("cluster {}: {servers} servers and {nodes} nodes on {}", cluster.name, cluster.network());
+    let network = cluster.interface_addresses(cluster.bridge_address())[0].trunc();
+    println!("cluster {}: {servers} servers and {nodes} nodes on {network}", cluster.name);
     Ok(())
 }
 

@@ -4,10 +4,11 @@
 
 use super::cluster::{Cluster, Host};
 use anyhow::{Context, Result};
+use ipnet::IpNet;
 use kybern_node_network::net::link::Links;
 use kybern_node_network::net::netns;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 const BRIDGE: &str = "hosts0";
 const MTU: u32 = 1500;
@@ -19,13 +20,13 @@ const MTU: u32 = 1500;
 pub fn up(cluster: &Cluster) -> Result<()> {
     let bridge_netns = cluster.bridge_netns();
     netns::create(&bridge_netns).context("cannot create a network namespace (root is needed)")?;
-    let address = cluster.bridge_address();
+    let address = cluster.interface_addresses(cluster.bridge_address())[0];
     in_netns(&bridge_netns, move || async move {
         disable_bridge_netfilter();
         let links = Links::open()?;
         links.set_up("lo").await?;
         links.add_bridge(BRIDGE).await?;
-        links.add_address(BRIDGE, IpAddr::V4(address), 24).await
+        links.add_address(BRIDGE, address.addr(), address.prefix_len()).await
     })?;
     attach_to_bridge(cluster, "machine", None)?;
     for host in &cluster.hosts {
@@ -118,9 +119,9 @@ fn attach_to_bridge(cluster: &Cluster, name: &str, host: Option<&Host>) -> Resul
         links.set_up(&port_to_enable).await
     })?;
     let address = host.map_or_else(|| cluster.machine_address(), |h| h.address);
-    let gateway = host.map(|_| cluster.gateway());
-    let ipv6 = cluster.ipv6_address(address);
-    let configure = move || configure_link(host_link, address, ipv6, gateway);
+    let gateway = host.map(|_| cluster.primary_address(cluster.gateway()));
+    let addresses = cluster.interface_addresses(address);
+    let configure = move || configure_link(host_link, addresses, gateway);
     match host {
         Some(host) => in_netns(&cluster.netns(host), configure),
         None if cluster.outside_access => in_machine_netns(configure),
@@ -151,24 +152,16 @@ fn create_veth_pair(cluster: &Cluster, port: &str, host: Option<&Host>, host_lin
     })
 }
 
-async fn configure_link(
-    link: String,
-    address: Ipv4Addr,
-    ipv6: Option<Ipv6Addr>,
-    gateway: Option<Ipv4Addr>,
-) -> io::Result<()> {
+async fn configure_link(link: String, addresses: Vec<IpNet>, gateway: Option<IpAddr>) -> io::Result<()> {
     let links = Links::open()?;
     links.set_up("lo").await?;
-    links.add_address(&link, IpAddr::V4(address), 24).await?;
-    if let Some(ipv6) = ipv6 {
-        links.add_address(&link, IpAddr::V6(ipv6), 64).await?;
+    for address in addresses {
+        links.add_address(&link, address.addr(), address.prefix_len()).await?;
     }
     links.set_up(&link).await?;
-    let (default_route, onlink) = (ipnet::Ipv4Net::default(), false);
-    match gateway {
-        Some(gateway) => links.add_route(default_route.into(), Some(gateway.into()), &link, onlink).await,
-        None => Ok(()),
-    }
+    let Some(gateway) = gateway else { return Ok(()) };
+    let (default_route, onlink) = (IpNet::new_assert(gateway, 0).trunc(), false);
+    links.add_route(default_route, Some(gateway), &link, onlink).await
 }
 
 /// Prevents the machine from routing between a cluster and its other interfaces.
@@ -205,7 +198,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::{SocketAddr, TcpListener, TcpStream};
+    use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
     use std::time::Duration;
 
     fn can_connect(from: &str, to: SocketAddr) -> bool {

@@ -8,7 +8,7 @@ use kybern_client::store::{Delta, Item};
 use kybern_client::transport::Resource;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -45,7 +45,7 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     let services =
         SharedInformerFactory::new(transport, HashMap::new(), cancel.clone()).all(&Resource::new("", "v1", "services"));
     let mut deltas = services.subscribe();
-    let nodes: Vec<Ipv4Addr> = cluster.nodes().map(|h| h.address).collect();
+    let nodes: Vec<IpAddr> = cluster.nodes().map(|h| cluster.primary_address(h.address)).collect();
     let mut listeners = Listeners::default();
     while let Some(Some(delta)) = cancel.run_until_cancelled(deltas.recv()).await {
         listeners.apply(&delta, |port, stop| {

@@ -67,11 +67,12 @@ fn bind_all(cluster: &Cluster) -> Result<Vec<(TcpListener, Vec<SocketAddr>)>> {
             )
         })
     };
-    let servers = cluster.servers().map(|host| (host.address, defaults::API_PORT).into()).collect();
+    let servers =
+        cluster.servers().map(|host| (cluster.primary_address(host.address), defaults::API_PORT).into()).collect();
     let mut listeners = vec![(bind(cluster.api_port, "--api-port")?, servers)];
     let has_defaults = cluster.outside_access && cluster.nodes().next().is_some();
     for port in cluster.ports.as_deref().unwrap_or(if has_defaults { &DEFAULT_PORTS } else { &[] }) {
-        let nodes = cluster.nodes().map(|host| (host.address, port.node).into()).collect();
+        let nodes = cluster.nodes().map(|host| (cluster.primary_address(host.address), port.node).into()).collect();
         match bind(port.machine, &format!("--port PORT:{}", port.node)) {
             Err(error) if cluster.ports.is_none() => eprintln!("warning: {error}"),
             listener => listeners.push((listener?, nodes)),

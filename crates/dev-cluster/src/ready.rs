@@ -11,7 +11,6 @@ use kybern_client::transport::Resource;
 use kybern_node_agent::runtime::Runtime;
 use kybern_node_agent::tail::tail;
 use kybern_node_runtime::cri;
-use kybern_support::defaults;
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +35,8 @@ const LOG_TAIL_BYTES: u64 = 8 << 10;
 /// Fails after the timeout, or if a host's program keeps failing.
 pub async fn wait(cluster: &Cluster, report: impl Fn(&str)) -> Result<()> {
     let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
-    let servers = futures::future::join_all(cluster.servers().map(|host| wait_for_server(host, &connection)));
+    let servers =
+        futures::future::join_all(cluster.servers().map(|host| wait_for_server(cluster.server_url(host), &connection)));
     with_timeout(cluster, "the servers", servers).await?;
     report("all servers ready");
     if cluster.nodes().next().is_none() {
@@ -100,9 +100,8 @@ pub fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
 }
 
 /// Polls one server's /readyz directly until it succeeds.
-async fn wait_for_server(host: &Host, connection: &HttpConfig) {
-    let config =
-        HttpConfig { servers: vec![format!("https://{}:{}", host.address, defaults::API_PORT)], ..connection.clone() };
+async fn wait_for_server(url: String, connection: &HttpConfig) {
+    let config = HttpConfig { servers: vec![url], ..connection.clone() };
     loop {
         let response =
             async { HttpTransport::new(config.clone()).context("address")?.get_raw("/readyz").await.context("readyz") };

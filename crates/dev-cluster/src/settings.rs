@@ -25,6 +25,7 @@ struct ConfigFile {
     nodes: Option<usize>,
     isolated: Option<bool>,
     dual_stack: bool,
+    ipv6_only: bool,
     api_port: Option<u16>,
     port: Option<Vec<String>>,
     listen_address: Option<Ipv4Addr>,
@@ -44,6 +45,7 @@ pub fn resolve(mut flags: DevSettings) -> Result<(String, DevSettings)> {
     flags.listen_address = flags.listen_address.or(file.listen_address);
     flags.merge_kubeconfig = flags.merge_kubeconfig.or(file.merge_kubeconfig.then_some(None));
     flags.extra.dual_stack |= file.dual_stack;
+    flags.extra.ipv6_only |= file.ipv6_only;
     for (list, from_file) in [
         (&mut flags.port, file.port),
         (&mut flags.extra.server, file.server_arg),
@@ -78,6 +80,12 @@ pub fn apply(settings: &DevSettings, old: &Cluster) -> Result<Cluster> {
         new.ports = Some(ports.iter().map(|port| port.parse()).collect::<Result<_>>()?);
     }
     new.extra_args.dual_stack |= settings.extra.dual_stack;
+    new.extra_args.ipv6_only |= settings.extra.ipv6_only;
+    if new.extra_args.ipv6_only {
+        ensure!(!new.extra_args.dual_stack, "--ipv6-only and --dual-stack cannot be used together; choose one");
+        ensure!(settings.isolated != Some(false), "--ipv6-only: outside access needs IPv4; use --isolated");
+        new.outside_access = false;
+    }
     new.extra_args.server = given(&settings.extra.server).unwrap_or(&old.extra_args.server).to_vec();
     new.extra_args.node = given(&settings.extra.node).unwrap_or(&old.extra_args.node).to_vec();
     if new.extra_args != old.extra_args {
@@ -115,6 +123,8 @@ fn check_arguments(cluster: &Cluster) -> Result<()> {
 pub fn check_immutable(old: &Cluster, new: &Cluster) -> Result<()> {
     let setting = if old.servers().count() != new.servers().count() {
         "--servers"
+    } else if old.extra_args.ipv6_only != new.extra_args.ipv6_only {
+        "--ipv6-only"
     } else if old.outside_access != new.outside_access {
         "--isolated (KYBERN_DEV_ISOLATED)"
     } else if old.extra_args.dual_stack != new.extra_args.dual_stack {

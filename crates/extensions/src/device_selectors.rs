@@ -99,7 +99,8 @@ mod tests {
     fn error_messages(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
         let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, name, _)| *name == plural).expect("a kind");
         let def = kinds::find(GROUP, plural).expect("a built-in kind");
-        let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let context =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let (mut object, mut causes) = (json!({ "spec": spec }), Causes::new());
         strategy.set_defaults(&mut object);
         strategy.validate(&context, &object, old, &mut causes);

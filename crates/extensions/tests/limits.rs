@@ -24,7 +24,8 @@ fn evaluate(spec: &Value) -> Result<PolicyDecision, String> {
 
 fn validation_errors((group, plural, strategy): (&str, &str, &dyn Strategy), object: &Value) -> Vec<String> {
     let def = kybern_api::kinds::find(group, plural).expect("a built-in kind");
-    let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+    let context =
+        Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
     let mut causes = Vec::new();
     strategy.validate(&context, object, None, &mut causes);
     causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()

@@ -45,16 +45,20 @@ impl ExternalName {
                     Ok(found) => *cached = (found.filter(|a| filter(&a.ip())).collect(), Instant::now() + CACHE_TIME),
                     Err(_) => cached.1 = Instant::now() + LOOKUP_TIMEOUT,
                 }
-                // Many nodes have no IPv6 route.
-                if cached.0.iter().any(SocketAddr::is_ipv4) {
-                    cached.0.retain(SocketAddr::is_ipv4);
-                }
+                // Many nodes have no IPv6 route, and some have no IPv4 route.
+                let uses_ipv4 = cached.0.iter().all(SocketAddr::is_ipv4) || cached.0.iter().any(has_ipv4_route);
+                cached.0.retain(|address| address.is_ipv4() == uses_ipv4);
                 cached.0.clone()
             });
             task.await.unwrap_or_default()
         };
         timeout(LOOKUP_TIMEOUT, lookup).await.unwrap_or_default()
     }
+}
+
+/// Returns true for an IPv4 address to which the node has a route. No packet is sent.
+fn has_ipv4_route(address: &SocketAddr) -> bool {
+    address.is_ipv4() && std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect(address)).is_ok()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use kybern_support::kubeconfig;
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 const PAGE: &str = "../../docs/reference/configuration.md";
@@ -68,7 +68,6 @@ fn type_of(arg: &Arg) -> String {
         ("IP address", TypeId::of::<IpAddr>()),
         ("IP address", TypeId::of::<Ipv4Addr>()),
         ("address:port", TypeId::of::<SocketAddr>()),
-        ("address:port", TypeId::of::<SocketAddrV4>()),
         ("network", TypeId::of::<ipnet::Ipv4Net>()),
     ];
     let entry = types.iter().find(|(_, id)| parser.type_id() == *id);

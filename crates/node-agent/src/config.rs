@@ -11,7 +11,7 @@ use kybern_api::zpages::SharedFlags;
 use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// The kubelet's directory as pods see it. Manifests of CSI drivers and other plugins mount it by this name.
@@ -48,8 +48,8 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// True if `node_ip` was detected from the default route, so that the node may move to another address.
     pub is_node_ip_detected: bool,
-    /// The node's IPv6 address in a dual-stack cluster.
-    pub node_ip6: Option<Ipv6Addr>,
+    /// The node's address in the other family of a dual-stack cluster.
+    pub secondary_ip: Option<IpAddr>,
     /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
     pub cgroup_root: String,
     /// The cgroup driver of the runtime. If None, the agent asks the runtime.
@@ -111,8 +111,7 @@ pub struct Config {
 impl Config {
     /// Returns the node's addresses, the primary one first.
     pub fn node_ips(&self) -> Vec<String> {
-        let secondary_ip = self.node_ip6.filter(|_| self.node_ip.is_ipv4()).map(IpAddr::V6);
-        [Some(self.node_ip), secondary_ip].into_iter().flatten().map(|a| a.to_string()).collect()
+        [Some(self.node_ip), self.secondary_ip].into_iter().flatten().map(|a| a.to_string()).collect()
     }
 
     /// Returns the default settings for a node.
@@ -124,7 +123,7 @@ impl Config {
             kubelet_dir: KUBELET_DIR.into(),
             node_ip,
             is_node_ip_detected: false,
-            node_ip6: None,
+            secondary_ip: None,
             cgroup_root: format!("/{}/{name}", defaults::CGROUP_ROOT),
             cgroup_driver: None,
             runtime_endpoint: None,

@@ -27,16 +27,16 @@ const SYSCTLS: [(&str, &str); 4] = [
     ("net/ipv4/conf/default/rp_filter", "2"),
 ];
 /// The additional settings for IPv6 pods.
-const DUAL_STACK_SYSCTLS: [(&str, &str); 2] =
+const IPV6_SYSCTLS: [(&str, &str); 2] =
     [("net/ipv6/conf/all/forwarding", "1"), ("net/bridge/bridge-nf-call-ip6tables", "1")];
 
-fn sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
-    SYSCTLS.into_iter().chain(DUAL_STACK_SYSCTLS.into_iter().filter(move |_| dual_stack))
+fn sysctls(has_ipv6: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
+    SYSCTLS.into_iter().chain(IPV6_SYSCTLS.into_iter().filter(move |_| has_ipv6))
 }
 
 /// Returns the required sysctls that currently have a different value.
-pub(crate) fn misconfigured_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
-    sysctls(dual_stack).filter(|(name, value)| {
+pub(crate) fn misconfigured_sysctls(has_ipv6: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
+    sysctls(has_ipv6).filter(|(name, value)| {
         let current = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
         // Disabling reverse path filtering is also fine.
         current.trim() != *value && !(name.ends_with("rp_filter") && current.trim() == "0")
@@ -116,13 +116,13 @@ fn check_versions() {
 
 /// Loads the modules and applies the settings. Settings that do not exist (because br_netfilter is not loaded) are
 /// skipped. Failures are only logged, since the network may work anyway.
-pub fn prepare(dual_stack: bool) {
+pub fn prepare(has_ipv6: bool) {
     check_versions();
     load_modules();
-    if dual_stack {
+    if has_ipv6 {
         keep_accepting_router_advertisements();
     }
-    for (name, value) in sysctls(dual_stack) {
+    for (name, value) in sysctls(has_ipv6) {
         let path = Path::new("/proc/sys").join(name);
         if !path.exists() {
             continue;

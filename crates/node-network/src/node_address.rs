@@ -3,9 +3,10 @@
 use crate::net::link::Links;
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
 use futures::FutureExt;
+use kybern_api::net::IpFamily;
 use netlink_packet_route::RouteNetlinkMessage;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -16,12 +17,12 @@ const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// When the machine has no default route.
-pub fn default_route_address() -> io::Result<Ipv4Addr> {
-    let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.connect("192.0.2.1:9")?;
+pub fn default_route_address(family: IpFamily) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((family.unspecified(), 0))?;
+    socket.connect(if family == IpFamily::V4 { "192.0.2.1:9" } else { "[2001:db8::1]:9" })?;
     match socket.local_addr()?.ip() {
-        IpAddr::V4(address) => Ok(address),
-        IpAddr::V6(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
+        IpAddr::V6(address) if address.is_unicast_link_local() => Err(io::ErrorKind::AddrNotAvailable.into()),
+        address => Ok(address),
     }
 }
 
@@ -42,7 +43,7 @@ pub async fn watch_address(
     address: IpAddr,
     follows_default_route: bool,
     is_missing: &watch::Sender<bool>,
-) -> io::Result<Ipv4Addr> {
+) -> io::Result<IpAddr> {
     let (links, mut monitor) = (Links::open()?, RouteMonitor::open()?);
     loop {
         // The check covers the changes that were notified during the delay.
@@ -53,7 +54,8 @@ pub async fn watch_address(
         };
         if is_gone
             && follows_default_route
-            && let Some(new_address) = default_route_address().ok().filter(|new| address != *new)
+            && let Some(new_address) = default_route_address(IpFamily::of(address)).ok().filter(|new| address != *new)
+            && is_on_uplink(&links, new_address).await
         {
             return Ok(new_address);
         }
@@ -69,11 +71,19 @@ pub async fn watch_address(
     }
 }
 
+/// Returns false for the addresses of the pods' bridge and the cluster's DNS. For IPv6, the kernel falls back to them
+/// as source addresses while the uplink has none.
+async fn is_on_uplink(links: &Links, address: IpAddr) -> bool {
+    address.is_ipv4()
+        || links.find_by_address(address).await.is_ok_and(|link| link.name != "lo" && link.name != crate::cni::BRIDGE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::net::netns;
     use crate::net::test_network::TestNetwork;
+    use std::net::Ipv4Addr;
 
     const OLD: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
     const NEW: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 2);
@@ -83,7 +93,7 @@ mod tests {
     fn watch_during(
         follows_default_route: bool,
         steps: impl AsyncFnOnce(&dyn Fn(&str), watch::Receiver<bool>) + Send + 'static,
-    ) -> Option<Ipv4Addr> {
+    ) -> Option<IpAddr> {
         let network = TestNetwork::new("address", &["node", "router"]);
         network.connect("node", &format!("{OLD}/24"), "router", "to-node");
         network.run_ip("node", "route add default via 198.51.100.1");
@@ -108,7 +118,7 @@ mod tests {
             ip("route add default via 203.0.113.1");
             std::future::pending().await
         });
-        assert_eq!(new_address, Some(NEW));
+        assert_eq!(new_address, Some(NEW.into()));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::cni::Backend;
 use crate::firewall::{self, RequiredTraffic};
 use crate::net::link::Links;
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, address_at};
 use std::io;
 use std::net::IpAddr;
@@ -78,8 +78,8 @@ fn example_peer_address(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr
 
 /// Returns the podCIDRs that the first node in a cluster gets.
 fn first_node_cidrs(cluster_cidrs: ClusterCidrs) -> ClusterCidrs {
-    let v6 = cluster_cidrs.v6.map(|v6| Ipv6Net::new(v6.network(), 64).unwrap_or(v6));
-    ClusterCidrs { v4: Ipv4Net::new(cluster_cidrs.v4.network(), 24).unwrap_or(cluster_cidrs.v4), v6 }
+    let first = |range: IpNet| IpNet::new_assert(range.network(), if range.addr().is_ipv4() { 24 } else { 64 });
+    ClusterCidrs { primary: first(cluster_cidrs.primary), secondary: cluster_cidrs.secondary.map(first) }
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ pub enum Error {
         /// The address with which the agent started.
         old: std::net::IpAddr,
         /// The source address of the default route.
-        new: std::net::Ipv4Addr,
+        new: std::net::IpAddr,
     },
 }
 

@@ -52,7 +52,7 @@ pub fn run(args: AgentArgs) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("an agent needs root for containers and networks; run it with sudo");
     }
-    let own_addresses = std::iter::once(IpAddr::V4(settings.address)).chain(settings.ipv6_address.map(IpAddr::V6));
+    let own_addresses = std::iter::once(settings.address).chain(settings.secondary_address);
     super::exempt_from_proxies([settings.cluster_cidr, settings.service_cidr], own_addresses);
     let runtime = super::runtime()?;
     let result = runtime.block_on(async {
@@ -139,10 +139,10 @@ async fn run_agent(
 }
 
 fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
-    let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
+    let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, settings.address);
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
     config.is_node_ip_detected = settings.is_address_detected;
-    config.node_ip6 = settings.ipv6_address;
+    config.secondary_ip = settings.secondary_address;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
     config.cgroup_driver = parse_cgroup_driver(settings)?;
     config.pod_max_pids = settings.pod_max_pids;
@@ -171,7 +171,8 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
         thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
     };
     // An IPv6 socket accepts IPv4 connections too.
-    let wildcard = settings.ipv6_address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
+    let has_ipv6 = settings.address.is_ipv6() || settings.secondary_address.is_some();
+    let wildcard: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
@@ -317,7 +318,7 @@ struct ClockMismatch(String);
 /// Fails if the server cannot be reached, belongs to another cluster, or has a clock that differs too much from this
 /// machine's.
 pub async fn connect_pinned(address: &str, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).with_context(|| format!("--server {address}"))?;
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_hash)?));
     let stream = TcpStream::connect(address).await.context("connect")?;

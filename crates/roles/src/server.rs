@@ -15,6 +15,7 @@ use super::{bootstrap, external, process_metrics, startup, supervise, vip, witne
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
+use kybern_api::net::IpFamily;
 use kybern_api::zpages::SharedFlags;
 use kybern_apiserver::audit::{Audit, FanoutSink, Log, Policy, Sink, Webhook};
 use kybern_apiserver::nodes::peers::GrpcPeers;
@@ -57,7 +58,7 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
-    let own_addresses = std::iter::once(IpAddr::V4(config.address)).chain(config.vip);
+    let own_addresses = std::iter::once(config.address).chain(config.vip);
     super::exempt_from_proxies([config.cluster_cidr, config.service_cidr], own_addresses);
     // Client requests run on a separate runtime, so that a flood of them cannot starve the watch caches, the
     // controllers or Lease renewals. The store has threads of its own.
@@ -85,13 +86,13 @@ pub(super) async fn serve(
     if config.is_witness {
         return witness::serve(config, updater, upgrader, stop).await;
     }
-    let api_port = config.api_port;
+    let (wildcard, api_port) = (IpFamily::of(config.address).unspecified(), config.api_port);
     // Open the port first, so that a conflict is reported before any data is created.
-    let open_api_port = || listen(api_port, "https-listen-port");
+    let open_api_port = || listen(wildcard, api_port, "https-listen-port");
     // Loading a large store takes seconds. The port is closed meanwhile, so that clients turn to another server.
     let listener = Some(open_api_port().await?).filter(|_| !crate::store_member::store_dir(&config).exists());
     let kube_state_listener = match config.kube_state_metrics_port {
-        Some(port) => Some(listen(port, "kube-state-metrics-port").await?),
+        Some(port) => Some(listen(wildcard, port, "kube-state-metrics-port").await?),
         None => None,
     };
     let etcd_listener = etcd::listen(&config).await?;
@@ -338,7 +339,7 @@ impl Server {
             .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
         let stop_vip = CancellationToken::new();
         let vip_task = self.config.vip.map(|vip| {
-            let node_ip = IpAddr::from(self.config.address);
+            let node_ip = self.config.address;
             let store = self.store.clone();
             supervise::spawn("vip", &stop_vip, move |stop_vip| vip::announce_vip(vip, node_ip, store.clone(), stop_vip))
         });
@@ -389,8 +390,8 @@ async fn receive_keys_and_reconnect(
 }
 
 /// Binds a port. `flag` is the command-line flag that sets the port, which the error message mentions.
-async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
-    let result = TcpListener::bind(("0.0.0.0", port)).await;
+async fn listen(address: IpAddr, port: u16, flag: &str) -> Result<TcpListener> {
+    let result = TcpListener::bind((address, port)).await;
     let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
     result.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
 }
@@ -508,7 +509,7 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
     let own_names = [config.name.clone(), config.address.to_string()];
     let vip = config.vip.map(|a| a.to_string());
     let names = own_names.into_iter().chain(service_ips).chain(vip).chain(config.sans.iter().cloned());
-    let api_address = SocketAddr::new(config.vip.unwrap_or(config.address.into()), config.api_port);
+    let api_address = SocketAddr::new(config.vip.unwrap_or(config.address), config.api_port);
     certificates::CertificateConfig {
         name: config.name.clone(),
         address: config.address.to_string(),

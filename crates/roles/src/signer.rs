@@ -130,7 +130,9 @@ fn is_server_elsewhere(
 }
 
 fn has_host(member: &MemberInfo, host: &str) -> bool {
-    let is_host = |address: &String| address.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(host));
+    let is_host = |address: &String| {
+        address.rsplit_once(':').is_some_and(|(name, _)| name.trim_matches(['[', ']']).eq_ignore_ascii_case(host))
+    };
     member_name(member).eq_ignore_ascii_case(host)
         || is_host(&member.member.peer)
         || member.member.meta.get(API_ADDRESS_KEY).is_some_and(is_host)

@@ -11,6 +11,7 @@ use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{Resource, Transport};
 use kybern_config::ServerConfig;
 use kybern_config::local_server::LocalServer;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Interval at which a new cluster is checked for the namespace of join tokens.
@@ -69,7 +70,8 @@ async fn join_agent(
 }
 
 async fn start_agent(config: &ServerConfig, token: Option<String>) -> Result<()> {
-    LocalServer { url: format!("https://{}:{}", config.address, config.api_port), token }.save(&config.data_dir)?;
+    LocalServer { url: format!("https://{}", SocketAddr::new(config.address, config.api_port)), token }
+        .save(&config.data_dir)?;
     unit::start_agent().await;
     Ok(())
 }

@@ -29,6 +29,10 @@ pub const CLUSTER_CIDR: &str = "10.42.0.0/16";
 pub const SERVICE_CIDR: &str = "10.43.0.0/16";
 /// The default of `--service-node-port-range`.
 pub const NODE_PORTS: &str = "30000-32767";
+/// Range of pod addresses if the Service range is an IPv6 range.
+pub const CLUSTER_CIDR_IPV6: &str = "fd42::/56";
+/// Range of Service addresses if the pod range is an IPv6 range.
+pub const SERVICE_CIDR_IPV6: &str = "fd43::/112";
 /// The default of `--authentication-token-webhook-cache-ttl`.
 pub const TOKEN_CACHE_TTL: &str = "2m";
 /// The default of `--audit-log-path`, relative to the data directory.

@@ -272,7 +272,8 @@ mod tests {
     #[test]
     fn negative_history_limit_of_a_stateful_set_causes_a_warning() {
         let def = crate::kinds::find("apps", "statefulsets").expect("a kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         for (limit, warning_count) in [(-1, 1), (0, 0)] {
             let stateful_set = json!({"spec": {"revisionHistoryLimit": limit}});
             assert_eq!(super::super::warnings(&ctx, &stateful_set, None).len(), warning_count);
@@ -282,7 +283,8 @@ mod tests {
     #[test]
     fn template_warnings_are_returned_only_on_create_or_when_the_spec_changes() {
         let def = crate::kinds::find("apps", "deployments").expect("a kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let deployment = json!({"metadata": {"name": "a"},
             "spec": {"template": {"spec": {"hostAliases": [{"ip": "a"}, {"ip": "a"}]}}}});
         let warnings = super::super::warnings(&ctx, &deployment, None);

@@ -95,7 +95,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             let server_list =
                 current_servers.iter().map(|(address, id)| Server { id: *id, address: address.to_string() }).collect();
             server.connections.servers.send_replace(server_list);
-            write_endpoints(client, &current_servers).await?;
+            write_endpoints(server, client, &current_servers).await?;
             published_servers = current_servers;
         }
         tokio::select! {
@@ -118,7 +118,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             () = sleep_until(repair_at) => {
                 repair_at = None;
                 if !published_servers.is_empty() {
-                    write_endpoints(client, &published_servers).await?;
+                    write_endpoints(server, client, &published_servers).await?;
                 }
             }
         }
@@ -146,12 +146,17 @@ fn object_key(server: &ServerState, group: &str, plural: &str) -> bytes::Bytes {
     kind.map(|kind| kind.cache.keys().object_key(NAMESPACE, NAME)).unwrap_or_default()
 }
 
-async fn write_endpoints(client: &dyn Transport, live_servers: &BTreeMap<SocketAddr, u64>) -> Result<(), Error> {
+async fn write_endpoints(
+    server: &ServerState,
+    client: &dyn Transport,
+    live_servers: &BTreeMap<SocketAddr, u64>,
+) -> Result<(), Error> {
+    let family = server.storage.ranges.services.families().primary;
     // Pods cannot reach this server at addresses that are local to a machine, such as loopback.
     let addresses: Vec<SocketAddr> =
         live_servers.keys().filter(|a| endpoint_ip_error(a.ip()).is_none()).copied().collect();
     update_or_create(client, &Resource::new("", "v1", "endpoints"), endpoints(&addresses)).await?;
-    update_or_create(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses)).await
+    update_or_create(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses, family)).await
 }
 
 /// Returns the addresses and member IDs of the live servers.
@@ -197,7 +202,7 @@ fn service_cidr(server: &ServerState) -> Value {
 
 fn service(server: &ServerState) -> Value {
     let ranges = &server.storage.ranges;
-    let address = ranges.services.v4.hosts().next().map(|a| a.to_string()).unwrap_or_default();
+    let address = net::address_at(ranges.services.primary, 1).to_string();
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"component": "apiserver", "provider": NAME}},
@@ -225,11 +230,11 @@ fn endpoints(addresses: &[SocketAddr]) -> Value {
     })
 }
 
-/// Returns the Service's EndpointSlice. The Service is IPv4 only, and all endpoints in a slice must use the same port,
-/// so the slice lists the IPv4 servers that use the most common port.
-fn endpoint_slice(addresses: &[SocketAddr]) -> Value {
+/// Returns the Service's EndpointSlice. All endpoints in a slice must have the same family and port, so the slice lists
+/// the servers in the Service's `family` that use the most common port.
+fn endpoint_slice(addresses: &[SocketAddr], family: net::IpFamily) -> Value {
     let mut by_port: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
-    for address in addresses.iter().filter(|address| address.is_ipv4()) {
+    for address in addresses.iter().filter(|address| net::IpFamily::of(address.ip()) == family) {
         let endpoint = json!({"addresses": [address.ip().to_string()], "conditions": {"ready": true}});
         by_port.entry(address.port()).or_default().push(endpoint);
     }
@@ -238,7 +243,7 @@ fn endpoint_slice(addresses: &[SocketAddr]) -> Value {
     json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"kubernetes.io/service-name": NAME}},
-        "addressType": "IPv4", "endpoints": endpoints,
+        "addressType": family.as_str(), "endpoints": endpoints,
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     })
 }
@@ -279,7 +284,7 @@ mod tests {
     #[test]
     fn the_slice_lists_only_ipv4_servers_that_listen_on_its_port() {
         let addresses = ["10.0.0.1:7443", "10.0.0.2:6443", "10.0.0.3:6443", "[fd00::4]:6443"];
-        let slice = endpoint_slice(&addresses.map(|address| address.parse().expect("an address")));
+        let slice = endpoint_slice(&addresses.map(|address| address.parse().expect("an address")), net::IpFamily::V4);
         let endpoint = |ip: &str| json!({"addresses": [ip], "conditions": {"ready": true}});
         assert_eq!(slice["endpoints"], json!([endpoint("10.0.0.2"), endpoint("10.0.0.3")]));
         assert_eq!(slice["ports"][0]["port"], 6443);

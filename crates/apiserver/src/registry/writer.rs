@@ -292,8 +292,8 @@ impl ObjectWriter<'_> {
     }
 
     pub(super) fn strategy_context(&self) -> Context<'_> {
-        let dual_stack = self.server.storage.ranges.services.v6.is_some();
-        Context { def: self.resource.def(), subresource: self.subresource, now: self.auth.now, dual_stack }
+        let service_families = self.server.storage.ranges.services.families();
+        Context { def: self.resource.def(), subresource: self.subresource, now: self.auth.now, service_families }
     }
 
     /// Updates the managed fields, unless this is an apply, which has already updated them.

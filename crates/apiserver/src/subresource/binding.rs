@@ -73,7 +73,12 @@ fn validate_binding<'b>(
     }
     let bindings = server.storage.kinds.find("", "v1", "bindings").ok_or_else(no_such_path)?;
     let (def, mut causes) = (bindings.def(), Vec::new());
-    def.strategy.validate(&Context { def, subresource: "", now, dual_stack: false }, binding, None, &mut causes);
+    def.strategy.validate(
+        &Context { def, subresource: "", now, service_families: Default::default() },
+        binding,
+        None,
+        &mut causes,
+    );
     if causes.is_empty() {
         Ok(tree::text(binding, "target.name"))
     } else {

@@ -159,4 +159,8 @@ pub struct DevExtraArgs {
     #[arg(long)]
     #[serde(default)]
     pub dual_stack: bool,
+    /// Give hosts, pods and Services only IPv6 addresses. Such a cluster is always isolated
+    #[arg(long)]
+    #[serde(default)]
+    pub ipv6_only: bool,
 }

@@ -26,7 +26,7 @@ pub use migration::{ExportArgs, ImportArgs};
 pub use server::{RecoverArgs, ServerArgs, ServerCommand, ServerSubcommand};
 pub use snapshot::{SnapshotCommand, SnapshotDiffArgs, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use std::ffi::OsString;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// A Kubernetes-compatible cluster in one binary.
@@ -257,7 +257,7 @@ pub enum NetCommand {
     Check {
         /// Also connect to this address outside the cluster, ADDRESS:PORT
         #[arg(long)]
-        outside: Option<SocketAddrV4>,
+        outside: Option<SocketAddr>,
         /// Kubeconfig of an administrator
         #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
         kubeconfig: kubeconfig::KubeconfigPaths,

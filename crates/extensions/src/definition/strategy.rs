@@ -152,7 +152,8 @@ mod tests {
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", "format": "odd"}}}}}]}});
         DefinitionStrategy.set_defaults(&mut obj);
         let def = kybern_api::kinds::find(GROUP, PLURAL).expect("a built-in kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         DefinitionStrategy.prepare(&ctx, &mut obj, None);
         assert_eq!(obj["spec"]["names"]["listKind"], "FooList");
         assert_eq!(obj["spec"]["conversion"], json!({"strategy": "None"}));

@@ -466,7 +466,8 @@ mod tests {
         let invalid_policy = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
         let (group, plural, strategy) = POLICY_STRATEGIES[0];
         let def = kybern_api::kinds::find(group, plural).expect("a built-in kind");
-        let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let context =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let mut causes = Vec::new();
         strategy.validate(&context, &invalid_policy, Some(&invalid_policy), &mut causes);
         assert_eq!(causes, []);

@@ -13,7 +13,7 @@ use kybern_json::Value;
 use kybern_node_network::netcheck::OTHER_PLUGIN;
 use kybern_support::defaults;
 use kybern_support::kubeconfig::KubeconfigPaths;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 /// Runs `kybern net`.
 ///
@@ -35,7 +35,7 @@ pub fn run(command: NetCommand) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the cluster cannot be reached.
-pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<String>> {
+pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddr>) -> Result<Vec<String>> {
     let nodes = list_node_addresses(kubeconfig)?;
     let checked_nodes = with_client(kubeconfig, async |api| Ok(create_test_namespaces(api, &nodes).await))?;
     let shared_checks = common_checks(kubeconfig, outside)?;
@@ -100,19 +100,20 @@ fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, Stri
 }
 
 /// Returns the checks that are the same for every node: connecting to the `kubernetes` Service and to `outside`.
-fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
+fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddr>) -> Result<Vec<Check>> {
     let services = list_objects(kubeconfig, &Resource::new("", "v1", "services"))?;
     let api_service =
         services.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api_ip =
         api_service.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
+    let api_address = SocketAddr::new(api_ip.parse()?, 443);
     // The EndpointSlices are only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices =
         list_objects(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
     let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", describe_api_endpoints(&slices));
     let check =
         |description: String, query: String, remedy: String| Check { description, target_node: None, query, remedy };
-    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api_ip}:443"), api_remedy)];
+    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api_address}"), api_remedy)];
     let outside_remedy = |to| format!("check whether the node itself can reach {to}");
     checks.extend(outside.map(|to| check(format!("{to} outside"), format!("port,outside,{to}"), outside_remedy(to))));
     Ok(checks)
@@ -122,10 +123,11 @@ fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) ->
 fn describe_api_endpoints(slices: &[Value]) -> String {
     let is_api = |s: &&Value| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes";
     let slice = slices.iter().find(is_api);
-    let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()).unwrap_or(defaults::API_PORT.into());
+    let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()?.try_into().ok()).unwrap_or(defaults::API_PORT);
     let endpoints = slice.and_then(|s| s["endpoints"].as_array()).into_iter().flatten();
-    let descriptions: Vec<String> =
-        endpoints.filter_map(|e| Some(format!("TCP {}:{port}", e["addresses"][0].as_str()?))).collect();
+    let descriptions: Vec<String> = endpoints
+        .filter_map(|e| Some(format!("TCP {}", SocketAddr::new(e["addresses"][0].as_str()?.parse().ok()?, port))))
+        .collect();
     if descriptions.is_empty() { format!("TCP port {port}") } else { descriptions.join(", ") }
 }
 

@@ -41,7 +41,6 @@ use kybern_node_network::dns::Upstream;
 use kybern_node_network::{NetworkConfig, NodeNetwork, ProxyHealth, node_address};
 use kybern_wire::cri::{StatusResponse, VersionResponse};
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,7 +176,7 @@ impl Agent {
         let config = NetworkConfig {
             api: Arc::new(components.api.clone()),
             node: self.config.name.clone(),
-            address: require_ipv4(&self.config.node_ip)?,
+            address: self.config.node_ip,
             cluster_cidr: self.networks.pod_cidrs,
             service_cidr: self.networks.service_cidrs,
             dns: self.config.cluster_dns.clone(),
@@ -193,7 +192,7 @@ impl Agent {
             check: components.net_check.clone(),
             proxy_health: ProxyHealth::new(
                 self.config.proxy_healthz_address,
-                self.networks.pod_cidrs.v6.is_some(),
+                self.networks.pod_cidrs.families(),
                 self.clock.clone(),
             ),
         };
@@ -482,18 +481,4 @@ async fn register_node_and_report_status(
     uid_sender.send_replace(Some(uid.clone()));
     let node_count = move || nodes.store().len();
     tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, node_count, clock, cancel));
-}
-
-/// Returns the node's IPv4 address, which the pod network needs.
-///
-/// # Errors
-/// When `address` is an IPv6 address.
-pub(super) fn require_ipv4(address: &IpAddr) -> Result<Ipv4Addr> {
-    match address {
-        IpAddr::V4(a) => Ok(*a),
-        IpAddr::V6(a) => {
-            let reason = format!("a node needs an IPv4 address, and {a} is an IPv6 address; set IPv4 or IPv4,IPv6");
-            Err(Error::Settings { path: "--node-ip".into(), reason })
-        }
-    }
 }

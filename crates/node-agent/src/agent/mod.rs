@@ -129,7 +129,6 @@ impl Agent {
     /// When the runtime does not start, the cluster rejects the node, the node's address changes, or a task that cannot
     /// be restarted panics.
     pub async fn run(mut self, cancel: CancellationToken) -> Result<()> {
-        components::require_ipv4(&self.config.node_ip)?;
         self.config.name = CertificateStore::new(&self.config.paths().pki()).node_name(&self.config.name);
         self.prepare_machine()?;
         let policies = self.resource_policies()?;
@@ -203,7 +202,7 @@ impl Agent {
             tracing::error!(%error, "CSI drivers cannot mount volumes on this node");
         }
         kubelet_dir::remove_stale(&paths);
-        kernel::prepare(self.networks.pod_cidrs.v6.is_some());
+        kernel::prepare(self.networks.pod_cidrs.has_ipv6());
         Ok(())
     }
 
@@ -419,21 +418,6 @@ struct Components {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kybern_api::environment::{SystemClock, SystemIdGenerator};
-    use std::net::Ipv6Addr;
-
-    #[tokio::test]
-    async fn a_node_without_an_ipv4_address_does_not_start() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = Config::new("n1", dir.path(), dir.path(), Ipv6Addr::LOCALHOST.into());
-        let ca_file = dir.path().join("ca.crt");
-        let join = JoinConfig { servers: Vec::new(), ca: String::new(), ca_file, bootstrap_token: None };
-        let (pod_cidrs, service_cidrs) = ("10.42.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap());
-        let networks = ClusterNetwork { pod_cidrs, service_cidrs, backend: Backend::default() };
-        let (clock, ids) = (Arc::new(SystemClock::default()), Arc::new(SystemIdGenerator));
-        let error = Agent::new(config, join, networks, clock, ids).run(CancellationToken::new()).await.unwrap_err();
-        assert!(error.to_string().starts_with("--node-ip: a node needs an IPv4 address"), "{error}");
-    }
 
     #[tokio::test]
     async fn a_configured_cgroup_driver_overrides_the_runtimes() {

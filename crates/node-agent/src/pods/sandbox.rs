@@ -24,10 +24,8 @@ const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 pub(super) fn has_stale_address(context: &PodContext, sandbox: &Sandbox) -> bool {
     let Some(pod_cidrs) = *context.pod_cidrs.borrow() else { return false };
     let addresses = || sandbox.ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok());
-    let is_from_own_plugin = |address| match address {
-        IpAddr::V4(v4) => ipam::is_allocated_to(&ipam::store_dir(&context.paths.pod_addresses()), v4, &sandbox.id),
-        IpAddr::V6(_) => false,
-    };
+    let is_from_own_plugin =
+        |address| ipam::is_allocated_to(&ipam::store_dir(&context.paths.pod_addresses()), address, &sandbox.id);
     sandbox.ready
         && addresses().any(|address| !pod_cidrs.ranges().any(|range| range.contains(&address)))
         && addresses().any(is_from_own_plugin)

@@ -122,7 +122,7 @@ fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) ->
     }
     let mut pod = decoded.tree;
     set_static_pod_fields(&mut pod, text, path, node, now)?;
-    let ctx = Context { def: pod_kind, subresource: "", now, dual_stack: false };
+    let ctx = Context { def: pod_kind, subresource: "", now, service_families: Default::default() };
     pod_kind.strategy.prepare(&ctx, &mut pod, None);
     let mut causes = Vec::new();
     pod_kind.strategy.validate(&ctx, &pod, None, &mut causes);

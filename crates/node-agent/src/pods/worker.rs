@@ -511,6 +511,8 @@ impl PodWorker {
     async fn observe(&mut self, pod: &Pod) -> Result<ObservedPod> {
         let mut observed = observe(&*self.context.runtime, &self.involved_object.uid, &self.last_observed).await?;
         if let Some(sandbox) = &mut observed.sandbox {
+            // A pod's first address has the family of the node's first address.
+            sandbox.ips.sort_by_key(|ip| ip.contains(':') != self.context.config.node_ip.is_ipv6());
             sandbox.has_stale_address = sandbox::has_stale_address(&self.context, sandbox);
         }
         if observed.has_stale_address() && !self.last_observed.has_stale_address() {

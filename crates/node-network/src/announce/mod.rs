@@ -16,14 +16,15 @@ pub use virtual_ips::VirtualIps;
 
 use crate::ClusterConnection;
 use crate::network::apply_delta;
-use frame::{ArpOperation, GratuitousArp};
+use frame::Announcement;
+use kybern_api::net::IpFamily;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, SLICES_BY_SERVICE};
 use ownership::{AnnouncedAddress, ClusterState, Connectivity};
-use packet_socket::ArpReceiver;
+use packet_socket::AnnouncementReceiver;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -40,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Announces the load balancer addresses that this node owns.
 pub(crate) struct Announcer {
-    address: Ipv4Addr,
+    address: IpAddr,
     api: Arc<dyn ClusterConnection>,
     slices: Arc<Informer>,
     cluster: ClusterState,
@@ -50,21 +51,16 @@ pub(crate) struct Announcer {
 
 /// The other nodes on the link, each with the time of its last heartbeat and its connectivity.
 #[derive(Debug, Default)]
-struct Neighbors(HashMap<Ipv4Addr, (Instant, Connectivity)>);
+struct Neighbors(HashMap<IpAddr, (Instant, Connectivity)>);
 
 impl Neighbors {
     /// Records a heartbeat. Returns true if it is the first from that node within [`NODE_TIMEOUT`].
-    fn observe(&mut self, heartbeat: GratuitousArp, now: Instant) -> bool {
-        let connectivity = if heartbeat.operation == ArpOperation::Request {
-            Connectivity::Connected
-        } else {
-            Connectivity::Disconnected
-        };
+    fn observe(&mut self, heartbeat: Announcement, now: Instant) -> bool {
         self.0.retain(|_, (last_heartbeat, _)| now - *last_heartbeat < NODE_TIMEOUT);
-        self.0.insert(heartbeat.address, (now, connectivity)).is_none()
+        self.0.insert(heartbeat.address, (now, heartbeat.connectivity)).is_none()
     }
 
-    fn connectivity(&self, address: Ipv4Addr, now: Instant) -> Option<Connectivity> {
+    fn connectivity(&self, address: IpAddr, now: Instant) -> Option<Connectivity> {
         self.0
             .get(&address)
             .filter(|(last_heartbeat, _)| now - *last_heartbeat < NODE_TIMEOUT)
@@ -76,7 +72,7 @@ impl Announcer {
     /// Creates the announcer for the node at `address`. It announces on the network interface (link) that has this
     /// address.
     pub(crate) async fn new(
-        address: Ipv4Addr,
+        address: IpAddr,
         api: Arc<dyn ClusterConnection>,
         [services, nodes, slices]: [Arc<Informer>; 3],
     ) -> Self {
@@ -148,8 +144,8 @@ impl Announcer {
         if self.cluster.is_empty() {
             return Ok(());
         }
-        let mut virtual_ips = VirtualIps::open(self.address.into()).await?;
-        let receiver = ArpReceiver::open(virtual_ips.link())?;
+        let mut virtual_ips = VirtualIps::open(self.address).await?;
+        let receiver = AnnouncementReceiver::open(virtual_ips.link(), IpFamily::of(self.address))?;
         let mut neighbors = Neighbors::default();
         let (started_at, mut last_connected) = (Instant::now(), Instant::now());
         let mut addresses = self.local_addresses(&virtual_ips).await?;
@@ -158,7 +154,7 @@ impl Announcer {
         refresh_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                arp = receiver.recv() => handle_arp(arp?, &addresses, &mut neighbors, &mut virtual_ips),
+                announcement = receiver.recv() => handle_announcement(announcement?, &addresses, &mut neighbors, &mut virtual_ips),
                 change = self.wait_for_change() => match change {
                     Some(()) => addresses = self.local_addresses(&virtual_ips).await?,
                     None => return Ok(()),
@@ -194,27 +190,25 @@ impl Announcer {
         }
     }
 
-    /// Sends a heartbeat, whose ARP operation tells the other nodes whether this node can reach a server.
+    /// Sends a heartbeat, which tells the other nodes whether this node can reach a server.
     fn send_heartbeat(&self, virtual_ips: &VirtualIps, connectivity: Connectivity) -> io::Result<()> {
-        let operation =
-            if connectivity == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
-        let heartbeat = GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation };
+        let heartbeat = Announcement { address: self.address, mac: virtual_ips.link().mac, connectivity };
         virtual_ips.send(&heartbeat.encode())
     }
 }
 
 /// Handles another machine's heartbeat or announcement. Announces this node's addresses again if that machine may have
 /// claimed one of them.
-fn handle_arp(
-    arp: GratuitousArp,
+fn handle_announcement(
+    announcement: Announcement,
     addresses: &[AnnouncedAddress],
     neighbors: &mut Neighbors,
     virtual_ips: &mut VirtualIps,
 ) {
-    if arp.mac == virtual_ips.link().mac {
+    if announcement.mac == virtual_ips.link().mac {
         return;
     }
-    let announced_ip = IpAddr::from(arp.address);
+    let announced_ip = announcement.address;
     let must_reannounce = if addresses.iter().any(|a| a.ip == announced_ip) {
         // If two nodes have the address, the one that keeps it must announce it last, because other machines follow the
         // latest announcement.
@@ -222,7 +216,7 @@ fn handle_arp(
     } else {
         // If this node has been missing the sender's heartbeats, the sender may have been missing ours too, and may
         // have taken over this node's addresses.
-        neighbors.observe(arp, Instant::now())
+        neighbors.observe(announcement, Instant::now())
     };
     if must_reannounce {
         virtual_ips.reannounce();

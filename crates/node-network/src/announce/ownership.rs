@@ -10,7 +10,7 @@ use kybern_client::store::{SLICES_BY_SERVICE, Store};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 /// The label that excludes a node from load balancers.
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -35,7 +35,7 @@ struct Service {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Node {
-    address: Ipv4Addr,
+    address: IpAddr,
     ready: bool,
     runs_proxy: bool,
 }
@@ -139,7 +139,7 @@ impl ClusterState {
 impl AnnouncedAddress {
     /// Returns the node that must answer for the address. A connected node takes precedence over a disconnected one,
     /// which may have missed changes.
-    pub(super) fn owner(&self, connectivity_of: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
+    pub(super) fn owner(&self, connectivity_of: impl Fn(IpAddr) -> Option<Connectivity>) -> Option<IpAddr> {
         let live_nodes = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
         // On a tie, `min_by_key` returns the first element, which is the most preferred node.
         live_nodes.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
@@ -278,8 +278,9 @@ mod tests {
     }
 
     /// Returns the owner of each address. `live_nodes` holds the last octet of each live node's IP address.
-    fn owners(addresses: &[AnnouncedAddress], live_nodes: &[u8]) -> Vec<Option<Ipv4Addr>> {
-        let connectivity_of = |a: Ipv4Addr| live_nodes.contains(&a.octets()[3]).then_some(Connectivity::Connected);
+    fn owners(addresses: &[AnnouncedAddress], live_nodes: &[u8]) -> Vec<Option<IpAddr>> {
+        let connectivity_of =
+            |a: IpAddr| live_nodes.iter().any(|n| a == IpAddr::from([10, 0, 0, *n])).then_some(Connectivity::Connected);
         addresses.iter().map(|a| a.owner(connectivity_of)).collect()
     }
 
@@ -288,7 +289,7 @@ mod tests {
         let services: Vec<Object> = (0..40).map(|i| service(&format!("s{i}"), &format!("10.0.1.{i}"), "")).collect();
         let addresses = cluster_state(&services).addresses(&Store::default());
         let (owners_before, owners_after) = (owners(&addresses, &[1, 2, 3, 4, 5]), owners(&addresses, &[1, 2, 4, 5]));
-        let lost_node = Some(Ipv4Addr::new(10, 0, 0, 3));
+        let lost_node = Some(IpAddr::from([10, 0, 0, 3]));
         for i in 1..=4 {
             assert!(owners_before.contains(&Some([10, 0, 0, i].into())), "{owners_before:?}");
         }

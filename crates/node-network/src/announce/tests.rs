@@ -65,7 +65,7 @@ async fn create_cluster() -> MemoryApi {
 /// Runs a node that sends its name to every client.
 async fn run_node(name: &'static str, api: MemoryApi, stop: CancellationToken) -> io::Result<()> {
     let number = NODES.iter().position(|n| *n == name).unwrap_or_default() + 1;
-    let address: Ipv4Addr = format!("10.9.0.{number}").parse().map_err(io::Error::other)?;
+    let address: IpAddr = format!("10.9.0.{number}").parse().map_err(io::Error::other)?;
     let informers = SharedInformerFactory::new(Arc::new(api), HashMap::new(), stop.clone());
     let [services, nodes] = ["services", "nodes"].map(|r| informers.all(&Resource::new("", "v1", r)));
     let slices = informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices"));

@@ -1,11 +1,12 @@
 //! Defines the CNI plugin's configuration, and installs the plugin for the container runtime.
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use kybern_api::net::ClusterCidrs;
+use super::ipam::offset_in;
+use ipnet::IpNet;
+use kybern_api::net::{ClusterCidrs, address_at};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -36,13 +37,13 @@ pub struct NetConf {
     /// The plugin's type: `kybern`.
     #[serde(rename = "type")]
     pub plugin: String,
-    /// The node's podCIDR. Its first address is assigned to the bridge.
-    #[serde(rename = "podCIDR", default = "unset_cidr")]
-    pub pod_cidr: Ipv4Net,
+    /// The node's podCIDR, or its IPv4 podCIDR if it has two. Its first address is assigned to the bridge.
+    #[serde(rename = "podCIDR", default)]
+    pub pod_cidr: IpNet,
     /// The node's IPv6 podCIDR in a dual-stack cluster. A pod's IPv4 and IPv6 addresses have the same offset in their
     /// podCIDRs.
     #[serde(rename = "podCIDR6", default, skip_serializing_if = "Option::is_none")]
-    pub pod_cidr6: Option<Ipv6Net>,
+    pub pod_cidr6: Option<IpNet>,
     /// The MTU of pod links in bytes. 0 means 1500.
     #[serde(default)]
     pub mtu: u32,
@@ -76,32 +77,25 @@ pub struct Bandwidth {
     pub egress_rate: u64,
 }
 
-fn unset_cidr() -> Ipv4Net {
-    Ipv4Net::default()
-}
-
-/// Returns the IPv6 address that is paired with a pod's IPv4 address. Both have the same offset in their podCIDRs, so
-/// only the IPv4 address is recorded. None if the node has no IPv6 podCIDR.
-pub fn paired_ipv6(pod_cidrs: ClusterCidrs, address: Ipv4Addr) -> Option<Ipv6Addr> {
-    let offset = u32::from(address).checked_sub(u32::from(pod_cidrs.v4.network()))?;
-    pod_cidrs.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(offset)))
+/// Returns a pod's address in each of the node's podCIDRs, with the prefix length. All have the same offset in their
+/// podCIDRs, so only the `address` in the first one is recorded. Returns nothing if it is not in that podCIDR.
+pub fn pod_addresses(pod_cidrs: ClusterCidrs, address: IpAddr) -> impl Iterator<Item = IpNet> {
+    let offset = offset_in(pod_cidrs.primary, address);
+    pod_cidrs.ranges().filter_map(move |range| IpNet::new(address_at(range, offset?), range.prefix_len()).ok())
 }
 
 impl NetConf {
     /// Returns the node's podCIDRs.
     pub fn pod_cidrs(&self) -> ClusterCidrs {
-        ClusterCidrs { v4: self.pod_cidr, v6: self.pod_cidr6 }
+        ClusterCidrs { primary: self.pod_cidr, secondary: self.pod_cidr6 }
     }
-    /// Given a pod's IPv4 address, returns the pod's address in each IP family, with the prefix length.
-    pub fn addresses(&self, address: Ipv4Addr) -> impl Iterator<Item = IpNet> + use<> {
-        let (v4, v6) = (IpAddr::V4(address), paired_ipv6(self.pod_cidrs(), address).map(IpAddr::V6));
-        let ranges = self.pod_cidrs().ranges();
-        let with_prefix_len = |(range, address): (IpNet, IpAddr)| IpNet::new(address, range.prefix_len()).ok();
-        ranges.zip([Some(v4), v6].into_iter().flatten()).filter_map(with_prefix_len)
+    /// Given a pod's allocated address, returns the pod's address in each IP family, with the prefix length.
+    pub fn addresses(&self, address: IpAddr) -> impl Iterator<Item = IpNet> + use<> {
+        pod_addresses(self.pod_cidrs(), address)
     }
     /// Returns the bridge's address, which is the first one in the podCIDR and is every pod's gateway.
-    pub fn gateway(&self) -> Ipv4Addr {
-        self.pod_cidr.hosts().next().unwrap_or_else(|| self.pod_cidr.network())
+    pub fn gateway(&self) -> IpAddr {
+        address_at(self.pod_cidr, 1)
     }
     /// Returns the MTU of pod links in bytes.
     pub fn mtu(&self) -> u32 {

@@ -3,15 +3,18 @@
 //! last allocated address, so a released address is not reused immediately.
 
 use super::config::host_link_name;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use kybern_api::net::address_at;
 use nix::fcntl::{Flock, FlockArg};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 const LAST_ADDRESS_FILE: &str = "last";
+/// Only the start of a larger range is used, which keeps IPv6 addresses short.
+const MAX_HOST_BITS: u8 = 16;
 
 /// The pod name under which the node's own connectivity checks get an address. No network policy applies to these
 /// checks. No real pod can have this name.
@@ -21,7 +24,7 @@ pub const NODE_PSEUDO_POD: &str = "the node";
 #[derive(Debug)]
 pub struct AddressStore {
     dir: PathBuf,
-    network: Ipv4Net,
+    network: IpNet,
     _lock: Flock<File>,
 }
 
@@ -30,7 +33,7 @@ impl AddressStore {
     ///
     /// # Errors
     /// When the directory cannot be created or locked.
-    pub fn open(dir: &Path, network: Ipv4Net) -> io::Result<Self> {
+    pub fn open(dir: &Path, network: IpNet) -> io::Result<Self> {
         let dir = store_dir(dir);
         std::fs::create_dir_all(&dir)?;
         let file = File::options().create(true).append(true).open(dir.join("lock"))?;
@@ -43,19 +46,19 @@ impl AddressStore {
     ///
     /// # Errors
     /// Returns `QuotaExceeded` when all addresses are in use, or a write error.
-    pub fn allocate(&self, owner: &str, pod: &str) -> io::Result<Ipv4Addr> {
+    pub fn allocate(&self, owner: &str, pod: &str) -> io::Result<IpAddr> {
         if let Some(existing) = self.find(owner)? {
             return Ok(existing);
         }
         // The first address belongs to the bridge.
-        let (first, last) =
-            (u32::from(self.network.network()) + 2, u32::from(self.network.broadcast()).saturating_sub(1));
+        let host_bits = (self.network.max_prefix_len() - self.network.prefix_len()).min(MAX_HOST_BITS);
+        let (first, last) = (2, (1_u32 << host_bits).saturating_sub(2));
         let start = std::fs::read_to_string(self.dir.join(LAST_ADDRESS_FILE))
             .ok()
-            .and_then(|t| t.parse::<Ipv4Addr>().ok())
-            .map_or(first, |last_allocated| u32::from(last_allocated) + 1);
-        let candidates = (start.clamp(first, last + 1)..=last).chain(first..=last);
-        for candidate in candidates.map(Ipv4Addr::from) {
+            .and_then(|text| offset_in(self.network, text.parse().ok()?))
+            .map_or(first, |last_allocated| last_allocated.saturating_add(1));
+        let offsets = (start.max(first)..=last).chain(first..=last);
+        for candidate in offsets.map(|offset| address_at(self.network, offset)) {
             match write_allocation(&self.dir, candidate, owner, pod) {
                 Ok(()) => {
                     // Errors are ignored: without this file, the next search just begins at the first address.
@@ -85,16 +88,25 @@ impl AddressStore {
     ///
     /// # Errors
     /// When the store cannot be read.
-    pub fn find(&self, owner: &str) -> io::Result<Option<Ipv4Addr>> {
+    pub fn find(&self, owner: &str) -> io::Result<Option<IpAddr>> {
         for entry in std::fs::read_dir(&self.dir)? {
             let entry = entry?;
-            let Some(address) = entry.file_name().to_str().and_then(|n| n.parse::<Ipv4Addr>().ok()) else { continue };
+            let Some(address) = entry.file_name().to_str().and_then(|n| n.parse::<IpAddr>().ok()) else { continue };
             if std::fs::read_to_string(entry.path()).is_ok_and(|text| parse_allocation(&text).0 == owner) {
                 return Ok(Some(address));
             }
         }
         Ok(None)
     }
+}
+
+/// Returns the distance of an address from the start of a range, or None if the address is not in the range.
+pub(super) fn offset_in(range: IpNet, address: IpAddr) -> Option<u32> {
+    let bits = |address: IpAddr| match address {
+        IpAddr::V4(v4) => u128::from(v4.to_bits()),
+        IpAddr::V6(v6) => v6.to_bits(),
+    };
+    range.contains(&address).then(|| bits(address) - bits(range.network()))?.try_into().ok()
 }
 
 /// Returns the subdirectory of `dir` that holds the address files.
@@ -123,11 +135,11 @@ impl Allocation {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation>> {
+pub fn allocations(directory: &Path) -> io::Result<BTreeMap<IpAddr, Allocation>> {
     let mut by_address = BTreeMap::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let Some(address) = entry.file_name().to_str().and_then(|n| n.parse::<Ipv4Addr>().ok()) else { continue };
+        let Some(address) = entry.file_name().to_str().and_then(|n| n.parse::<IpAddr>().ok()) else { continue };
         match std::fs::read_to_string(entry.path()) {
             Ok(text) => {
                 let (owner, pod) = parse_allocation(&text);
@@ -141,7 +153,7 @@ pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation
 }
 
 /// Returns true if a [`store_dir`] records `address` as allocated to `container`.
-pub fn is_allocated_to(directory: &Path, address: Ipv4Addr, container: &str) -> bool {
+pub fn is_allocated_to(directory: &Path, address: IpAddr, container: &str) -> bool {
     std::fs::read_to_string(directory.join(address.to_string()))
         .is_ok_and(|text| text.lines().next() == Some(container))
 }
@@ -150,14 +162,14 @@ pub fn is_allocated_to(directory: &Path, address: Ipv4Addr, container: &str) -> 
 ///
 /// # Errors
 /// When the file cannot be written.
-pub fn restore(directory: &Path, address: Ipv4Addr, allocation: &Allocation) -> io::Result<bool> {
+pub fn restore(directory: &Path, address: IpAddr, allocation: &Allocation) -> io::Result<bool> {
     match write_allocation(directory, address, &allocation.owner, &allocation.pod) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         other => other.map(|()| true),
     }
 }
 
-fn write_allocation(directory: &Path, address: Ipv4Addr, owner: &str, pod: &str) -> io::Result<()> {
+fn write_allocation(directory: &Path, address: IpAddr, owner: &str, pod: &str) -> io::Result<()> {
     let path = directory.join(address.to_string());
     let mut file = File::options().write(true).create_new(true).open(&path)?;
     let write_result = io::Write::write_all(&mut file, format!("{owner}\n{pod}").as_bytes());
@@ -190,7 +202,7 @@ mod tests {
     #[test]
     fn addresses_are_unique_persistent_and_allocated_sequentially() {
         let dir = scratch_dir("unique");
-        let network: Ipv4Net = "10.42.3.0/29".parse().unwrap();
+        let network: IpNet = "10.42.3.0/29".parse().unwrap();
         let open_store = || AddressStore::open(&dir, network).unwrap();
         let addresses: Vec<String> =
             (0..5).map(|i| open_store().allocate(&format!("c{i}\neth0"), "d/p").unwrap().to_string()).collect();
@@ -267,5 +279,14 @@ mod tests {
         store.release("a\neth0").unwrap();
         assert_eq!(store.allocate("b\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
         std::fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn ipv6_allocation_wraps_around() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AddressStore::open(dir.path(), "fd42::/64".parse().unwrap()).unwrap();
+        std::fs::write(store.dir.join(LAST_ADDRESS_FILE), "fd42::fffd").unwrap();
+        let addresses = ["a\neth0", "b\neth0"].map(|owner| store.allocate(owner, "d/p").unwrap().to_string());
+        assert_eq!(addresses, ["fd42::fffe", "fd42::2"]);
     }
 }

@@ -12,7 +12,7 @@ pub use external::{record_runtime_bin_dir, unpublish_network};
 pub use plugin::{attach, detach, remove_attachment, run};
 pub use vxlan::{Backend, DEVICE as OVERLAY, PORT as OVERLAY_PORT};
 
-pub(crate) use config::{BRIDGE, HOST_LINK_PREFIX, paired_ipv6};
+pub(crate) use config::{BRIDGE, HOST_LINK_PREFIX, pod_addresses};
 pub(crate) use external::publish_network;
 pub(crate) use plugin::ensure_bridge;
 pub(crate) use vxlan::{Overlay, PeerNode, overlay_sources};

@@ -4,7 +4,7 @@ use super::remedy::{AllowRule, remedy};
 use super::rules::{Packet, PacketPath, Table, UnsupportedCondition};
 use crate::cni::{BRIDGE, Backend, OVERLAY, OVERLAY_PORT};
 use ipnet::IpNet;
-use kybern_api::net::{ClusterCidrs, address_at};
+use kybern_api::net::{ClusterCidrs, IpFamily, address_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -97,7 +97,8 @@ impl RequiredTraffic {
     }
 
     fn required_packets(&self) -> Vec<RequiredPacket<'_>> {
-        let ranges = self.own_pod_cidrs.ranges().zip(self.pod_cidrs.ranges());
+        let ranges =
+            self.own_pod_cidrs.ranges().filter_map(|own| Some((own, self.pod_cidrs.range(IpFamily::of(own.addr()))?)));
         let pod_packets = ranges.flat_map(|(node_cidr, cluster_cidr)| self.pod_packets(node_cidr, cluster_cidr));
         pod_packets.chain(self.peers.iter().flat_map(|peer| self.peer_packets(*peer))).collect()
     }

@@ -14,7 +14,7 @@ use rtnetlink::{
     Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder,
 };
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
@@ -52,7 +52,7 @@ pub struct VxlanConfig {
     /// The UDP port.
     pub port: u16,
     /// The local address on the underlying link.
-    pub local: Ipv4Addr,
+    pub local: IpAddr,
     /// The underlying link's index.
     pub device: u32,
     /// The device's MAC address.
@@ -191,10 +191,14 @@ impl Links {
     /// # Errors
     /// On a netlink failure.
     pub async fn add_vxlan(&self, config: &VxlanConfig) -> io::Result<Link> {
-        let message = LinkVxlan::new(&config.name, config.vni)
+        let builder = LinkVxlan::new(&config.name, config.vni);
+        let builder = match config.local {
+            IpAddr::V4(local) => builder.local(local),
+            IpAddr::V6(local) => builder.local6(local),
+        };
+        let message = builder
             .dev(config.device)
             .port(config.port)
-            .local(config.local)
             .learning(false)
             .mtu(config.mtu)
             .address(config.mac.to_vec())
@@ -217,7 +221,10 @@ impl Links {
                 InfoVxlan::Id(config.vni),
                 InfoVxlan::Link(config.device),
                 InfoVxlan::Port(config.port),
-                InfoVxlan::Local(config.local),
+                match config.local {
+                    IpAddr::V4(local) => InfoVxlan::Local(local),
+                    IpAddr::V6(local) => InfoVxlan::Local6(local),
+                },
             ];
             (link.mac, link.mtu) == (config.mac, config.mtu)
                 && expected.iter().all(|info| vxlan_info(&message).contains(info))

@@ -1,4 +1,4 @@
-//! Notifications from the kernel about links, IPv4 addresses and routes.
+//! Notifications from the kernel about links, addresses and routes.
 
 use futures::StreamExt;
 use futures::channel::mpsc::UnboundedReceiver;
@@ -28,9 +28,9 @@ pub(crate) enum RouteEvent {
 impl RouteMonitor {
     /// Subscribes to the notifications. Must run inside a tokio runtime.
     pub(crate) fn open() -> io::Result<Self> {
-        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Route, Link};
+        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
         let (connection, _, notifications) =
-            rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Route])?;
+            rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route])?;
         super::link::spawn_connection(connection);
         Ok(Self(notifications))
     }

@@ -93,17 +93,22 @@ impl NetworkCheck {
         if response == identity_line(&self.name) { Ok(()) } else { Err("UDP: another host answers".into()) }
     }
 
+    /// Checks that the name has an address. Its family need not be that of the DNS server.
     fn check_dns(&self) -> Result<(), String> {
+        let has_address = self.has_record(RecordType::A)? || self.has_record(RecordType::AAAA)?;
+        if has_address { Ok(()) } else { Err("DNS: the name has no address".into()) }
+    }
+
+    fn has_record(&self, record_type: RecordType) -> Result<bool, String> {
         let name = Name::from_str(&self.name).map_err(|e| e.to_string())?;
         let mut query = Message::new(1, MessageType::Query, OpCode::Query);
         query.metadata.recursion_desired = true;
-        query.add_query(Query::query(name, RecordType::A));
+        query.add_query(Query::query(name, record_type));
         let query = query.to_vec().map_err(|e| e.to_string())?;
         let response = query_udp(self.target, &query).map_err(|e| describe_error("DNS", &e))?;
         let response = Message::from_vec(&response).map_err(|e| format!("DNS: {e}"))?;
         match response.metadata.response_code {
-            ResponseCode::NoError if !response.answers.is_empty() => Ok(()),
-            ResponseCode::NoError => Err("DNS: the name has no address".into()),
+            ResponseCode::NoError => Ok(!response.answers.is_empty()),
             code => Err(format!("DNS: {code}")),
         }
     }

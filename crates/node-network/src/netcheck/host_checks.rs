@@ -6,7 +6,7 @@ use std::io::ErrorKind::NotFound;
 
 /// Returns one line per problem, which says what fails, why, and how to fix it.
 pub(super) async fn find_problems(traffic: &RequiredTraffic) -> Vec<String> {
-    let misconfigured_sysctls = kernel::misconfigured_sysctls(traffic.pod_cidrs.v6.is_some());
+    let misconfigured_sysctls = kernel::misconfigured_sysctls(traffic.pod_cidrs.has_ipv6());
     let describe = |(name, value): (&str, &str)| {
         let modprobe_prefix = if name.contains("bridge") { "modprobe br_netfilter && " } else { "" };
         format!(

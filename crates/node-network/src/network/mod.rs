@@ -19,7 +19,7 @@ use crate::proxy::{self, HealthCheckServers, Model, NetworkCidrs, Proxy, ProxyHe
 use crate::teardown;
 use futures::future::select_all;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
-use kybern_api::net::ClusterCidrs;
+use kybern_api::net::{ClusterCidrs, IpFamily};
 use kybern_api::object::{EventType, Object};
 use kybern_client::informer::Informer;
 use kybern_client::informer_factory::SharedInformerFactory;
@@ -28,7 +28,7 @@ use kybern_client::transport::{Resource, Selection};
 use kybern_supervise as supervise;
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub struct NetworkConfig {
     /// The node's name.
     pub node: String,
     /// The node's address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// The cluster's pod CIDRs.
     pub cluster_cidr: ClusterCidrs,
     /// The cluster's Service CIDRs.
@@ -304,8 +304,7 @@ async fn run_overlay(
 
 /// Logs any required traffic that the node's firewalls block. `kybern net check` reports the same problems on demand.
 async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
-    let peers =
-        nodes.list().into_iter().filter_map(|node| Some(IpAddr::V4(PeerNode::from_node(&node.object)?.address)));
+    let peers = nodes.list().into_iter().filter_map(|node| Some(PeerNode::from_node(&node.object)?.address));
     let traffic = check.required_traffic(peers).await?;
     let tables = firewall::list_tables().await?;
     traffic.report_blocked(&tables).iter().for_each(|blocked| tracing::warn!("{blocked}"));
@@ -362,7 +361,7 @@ async fn run_policies(
 }
 
 async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Result<Overlay> {
-    let underlay = Links::open()?.find_by_address(IpAddr::V4(config.address)).await?;
+    let underlay = Links::open()?.find_by_address(config.address).await?;
     if config.options.policies {
         policy::install_default_deny(this_node.pod_cidrs).await.map_err(io::Error::other)?;
     } else {
@@ -373,9 +372,9 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
         cni_version: "1.0.0".into(),
         name: "kybern".into(),
         plugin: "kybern".into(),
-        pod_cidr: this_node.pod_cidrs.v4,
-        pod_cidr6: this_node.pod_cidrs.v6,
-        mtu: Overlay::pod_mtu(underlay.mtu, config.backend),
+        pod_cidr: this_node.pod_cidrs.primary,
+        pod_cidr6: this_node.pod_cidrs.secondary,
+        mtu: Overlay::pod_mtu(underlay.mtu, config.address, config.backend),
         data_dir: config.data_dir.clone(),
         runtime_config: RuntimeConfig::default(),
     };
@@ -384,9 +383,9 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     cni::ensure_bridge(&links, &conf).await?;
     // Add a route for the IPv6 Service CIDR. Packets to Services only reach the proxy's rules if there is a route for
     // them, and a machine may have no IPv6 default route.
-    if let Some(service_cidr) = config.service_cidr.v6 {
+    if let Some(service_cidr) = config.service_cidr.range(IpFamily::V6) {
         let (gateway, onlink) = (None, false);
-        links.add_route(service_cidr.into(), gateway, cni::BRIDGE, onlink).await?;
+        links.add_route(service_cidr, gateway, cni::BRIDGE, onlink).await?;
     }
     cni::install(&config.plugin_dirs, &config.program, &conf)?;
     Ok(overlay)

@@ -17,7 +17,7 @@ use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily};
 use std::fmt::Write;
 
-/// The name of the tables. Their families are `ip`, `bridge` and, in a dual-stack cluster, `ip6`.
+/// The name of the tables. Their families are `bridge`, and `ip` or `ip6` for each of the node's podCIDRs.
 pub(crate) const TABLE: &str = "kybern-policy";
 /// The version of the base rules. Existing tables with a different version are replaced.
 const FORMAT_VERSION: u32 = 1;
@@ -89,7 +89,7 @@ pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, is_bridge_filtered: bo
         let _ = writeln!(out, "table {nft_family} {TABLE}\ndelete table {nft_family} {TABLE}");
     }
     out.extend(pod_cidrs.ranges().map(|range| family_table(&version_chain(pod_cidrs), range)));
-    out + &bridge_table(pod_cidrs.v6.is_some(), is_bridge_filtered)
+    out + &bridge_table(pod_cidrs.has_ipv6(), is_bridge_filtered)
 }
 
 fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
@@ -153,8 +153,8 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 /// Returns the bridge rules. A pod may only send from its own addresses. Pods on one node reach each other only over
 /// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all IP traffic
 /// between these pods is dropped. Other bridges on the node are not affected.
-fn bridge_table(dual_stack: bool, is_bridge_filtered: bool) -> String {
-    let (ipv6_rules, ipv6_jump) = match dual_stack {
+fn bridge_table(has_ipv6: bool, is_bridge_filtered: bool) -> String {
+    let (ipv6_rules, ipv6_jump) = match has_ipv6 {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),
         false => ("", ""),
     };

@@ -18,6 +18,7 @@ mod ruleset;
 use crate::ClusterConnection;
 use crate::cni::{self, ipam, ipam::Allocation};
 use crate::net::link::Links;
+use crate::net::nft_family::NftFamily;
 use crate::nft::{NftError, NftTable};
 pub(crate) use base_rules::TABLE;
 use futures::StreamExt;
@@ -31,7 +32,7 @@ use policy_state::PolicyState;
 use ruleset::Ruleset;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -55,7 +56,7 @@ pub async fn install_default_deny(pod_cidrs: ClusterCidrs) -> Result<(), NftErro
         );
     }
     let mut table = NftTable::open(TABLE).map_err(NftError::Run)?;
-    match table.has_chain("ip", &base_rules::version_chain(pod_cidrs)).await? {
+    match table.has_chain(pod_cidrs.families().primary.table_family(), &base_rules::version_chain(pod_cidrs)).await? {
         true => Ok(()),
         false => table.apply(&base_rules::default_deny_rules(pod_cidrs, is_bridge_filtered(pod_cidrs))).await,
     }
@@ -64,7 +65,7 @@ pub async fn install_default_deny(pod_cidrs: ClusterCidrs) -> Result<(), NftErro
 /// Returns true if the kernel applies IP rules, and therefore network policies, to bridged packets.
 fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
     let is_enabled = |setting: &str| std::fs::read_to_string(setting).is_ok_and(|v| v.trim() == "1");
-    is_enabled(BRIDGE_NF_CALL_IPTABLES) && (pod_cidrs.v6.is_none() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))
+    is_enabled(BRIDGE_NF_CALL_IPTABLES) && (!pod_cidrs.has_ipv6() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))
 }
 
 /// Keeps the rules in sync with the servers' updates, for the pods whose address allocations are stored in `directory`.
@@ -123,8 +124,8 @@ struct Enforcer<'a> {
     address_dir: &'a Path,
     file_events: FileEvents,
     links: Links,
-    /// The last known address allocations, by IPv4 address.
-    allocations: BTreeMap<Ipv4Addr, Allocation>,
+    /// The last known address allocations.
+    allocations: BTreeMap<IpAddr, Allocation>,
     /// True while the rules from an earlier run of the agent are still in effect, because no server has sent an update
     /// yet.
     has_old_rules: bool,
@@ -136,15 +137,17 @@ impl<'a> Enforcer<'a> {
     async fn open(
         pod_cidrs: ClusterCidrs,
         directory: &'a Path,
-        allocations: BTreeMap<Ipv4Addr, Allocation>,
+        allocations: BTreeMap<IpAddr, Allocation>,
     ) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
         let file_events = FileEvents::new()?;
         let file_flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
         file_events.watch(directory, file_flags | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF)?;
         let table = NftTable::open(TABLE)?;
-        let has_old_rules =
-            table.has_chain("ip", &base_rules::version_chain(pod_cidrs)).await.map_err(io::Error::other)?;
+        let has_old_rules = table
+            .has_chain(pod_cidrs.families().primary.table_family(), &base_rules::version_chain(pod_cidrs))
+            .await
+            .map_err(io::Error::other)?;
         Ok(Self {
             table,
             pod_cidrs,
@@ -205,12 +208,10 @@ impl<'a> Enforcer<'a> {
     /// Returns the allocations, keyed by each pod's address in `family`. Pods with addresses from an earlier podCIDR
     /// are left out, which blocks their traffic: these addresses may now belong to the pods of another node.
     fn family_allocations(&self, family: IpFamily) -> BTreeMap<IpAddr, &Allocation> {
-        let address_in_family = |v4: &Ipv4Addr| match family {
-            IpFamily::V4 => Some(IpAddr::V4(*v4)),
-            IpFamily::V6 => cni::paired_ipv6(self.pod_cidrs, *v4).map(IpAddr::V6),
+        let in_family = |address| {
+            cni::pod_addresses(self.pod_cidrs, address).map(|a| a.addr()).find(|a| IpFamily::of(*a) == family)
         };
-        let current = self.allocations.iter().filter(|(v4, _)| self.pod_cidrs.v4.contains(*v4));
-        current.filter_map(|(v4, allocation)| Some((address_in_family(v4)?, allocation))).collect()
+        self.allocations.iter().filter_map(|(address, allocation)| Some((in_family(*address)?, allocation))).collect()
     }
 
     /// Applies the rules. Until the first update arrives from a server, pods that already have verdicts in the kernel

@@ -36,14 +36,14 @@ fn full_update() -> PolicyUpdate {
 }
 
 async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
-    let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
+    let addresses = AddressStore::open(directory, pod_cidrs().primary)?;
     let store_dir = ipam::store_dir(directory);
     let link = Allocation { owner: "c1\neth0".into(), ..Allocation::default() }.host_link_name();
     install_default_deny(pod_cidrs()).await.map_err(io::Error::other)?;
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     let steps = async {
         addresses.allocate("c1\neth0", "d/p")?;
-        let earlier_address = Ipv4Addr::new(10, 42, 9, 2);
+        let earlier_address = IpAddr::from([10, 42, 9, 2]);
         ipam::restore(&store_dir, earlier_address, &Allocation { owner: "c0\neth0".into(), pod: "d/p".into() })?;
         nft("flush ruleset")?;
         let is_denied = |rules: &str| rules.contains("\" . 10.42.3.2") && !rules.contains("10.42.3.2 : accept");
@@ -72,7 +72,7 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
             wait_for_rules("the address is allowed again", is_allowed).await?;
         }
         Links::open()?.delete(&link).await?;
-        let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
+        let addresses = AddressStore::open(directory, pod_cidrs().primary)?;
         addresses.release("c1\neth0")?;
         wait_for_rules("a released address is denied", |rules| !rules.contains("10.42.3.2")).await
     };

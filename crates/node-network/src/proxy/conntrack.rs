@@ -244,7 +244,7 @@ mod tests {
         let ports = json!([{"port": 53, "protocol": "UDP"}]);
         let spec = json!({"clusterIPs": ["10.43.0.7"], "externalIPs": [external_ip], "ports": ports});
         let slice = json!({"addressType": "IPv4", "endpoints": endpoints, "ports": ports});
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", Default::default(), &[]);
         model.apply_service(EventType::Added, &object("d", "dns", &[], json!({"spec": spec}))).unwrap();
         model.apply_slice(EventType::Added, &object("d", "dns-x", &[(SERVICE_NAME_LABEL, "dns")], slice)).unwrap();
         model.ports("d/dns").into_values().next()

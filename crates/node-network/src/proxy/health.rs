@@ -80,6 +80,7 @@ fn health_response(key: &str, ready_endpoints: usize, is_proxy_healthy: bool) ->
 mod tests {
     use super::*;
     use kybern_api::environment::FixedClock;
+    use kybern_api::net::IpFamilies;
     use std::net::{Ipv4Addr, Ipv6Addr};
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -97,7 +98,7 @@ mod tests {
     async fn a_dual_stack_node_serves_health_checks_in_both_families() {
         let port = 31_798;
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
-        let mut checks = HealthCheckServers::new(ProxyHealth::new(None, true, clock));
+        let mut checks = HealthCheckServers::new(ProxyHealth::new(None, IpFamilies::DUAL_STACK, clock));
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 1 }));
         while get_healthz(port).await.is_err() {
             tokio::task::yield_now().await;
@@ -110,7 +111,7 @@ mod tests {
         // This port is in the node port range, so the kernel never assigns it as an ephemeral port.
         let port = 31_799;
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
-        let proxy_health = ProxyHealth::new(None, false, clock.clone());
+        let proxy_health = ProxyHealth::new(None, IpFamilies::IPV4, clock.clone());
         let mut checks = HealthCheckServers::new(proxy_health.clone());
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 2 }));
         let response = loop {

@@ -16,7 +16,7 @@ fn load_balancer() -> Value {
 
 #[test]
 fn a_load_balancer_gets_only_its_assigned_ports() {
-    let (mut model, mut service) = (Model::new("n1", false, &[]), load_balancer());
+    let (mut model, mut service) = (Model::new("n1", Default::default(), &[]), load_balancer());
     for (name, ports, expected) in
         [("Other", "", true), (PORTS_CONDITION, "81/TCP, 80/UDP", false), (PORTS_CONDITION, "79-81/TCP", true)]
     {
@@ -30,7 +30,7 @@ fn a_load_balancer_gets_only_its_assigned_ports() {
 
 #[test]
 fn the_cluster_ip_of_a_gateway_leads_to_its_nearest_address() {
-    let (mut model, mut service) = (Model::new("n1", false, &[]), load_balancer());
+    let (mut model, mut service) = (Model::new("n1", Default::default(), &[]), load_balancer());
     service["metadata"]["labels"][SERVICE_LABEL.0] = SERVICE_LABEL.1.into();
     for (external_ip, request, expected) in [
         ("192.0.2.9", "", "192.0.2.1 192.0.2.2"),

@@ -56,7 +56,7 @@ pub struct Proxy {
 impl Proxy {
     /// Creates a proxy for the node called `node`. `table` must have been opened with the name [`TABLE`].
     pub fn new(node: &str, cidrs: NetworkCidrs, table: NftTable) -> Self {
-        let model = Model::new(node, cidrs.pod_cidrs.v6.is_some(), &cidrs.dns);
+        let model = Model::new(node, cidrs.pod_cidrs.families(), &cidrs.dns);
         let (committed_ports, port_owners, shared_rules) =
             (CommittedPorts::default(), PortOwners::default(), SharedRules::default());
         Self {

@@ -9,7 +9,7 @@ use hyper::body::Bytes;
 use ipnet::IpNet;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::ingress::gateway::is_gateway_service;
-use kybern_api::net::IpFamily;
+use kybern_api::net::{IpFamilies, IpFamily};
 use kybern_api::object::{EventType, Object};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
@@ -92,8 +92,8 @@ pub struct HealthCheck {
 #[derive(Debug, Default)]
 pub struct Model {
     topology: NodeTopology,
-    /// True if the node also has IPv6 pods.
-    dual_stack: bool,
+    /// The families of the node's pods.
+    families: IpFamilies,
     /// The DNS addresses that the node serves itself.
     dns: Vec<IpAddr>,
     services: HashMap<Box<str>, Bytes>,
@@ -121,15 +121,11 @@ const DNS_PORT: u16 = 53;
 const POD_KEY_PREFIX: &str = "pod:";
 
 impl Model {
-    /// Creates an empty model for the node called `node`. `dual_stack` is true if it also has IPv6 pods. `dns` lists
+    /// Creates an empty model for the node called `node`. Its pods have addresses in `families`. `dns` lists
     /// the DNS addresses that the node serves itself.
-    pub fn new(node: &str, dual_stack: bool, dns: &[IpAddr]) -> Self {
+    pub fn new(node: &str, families: IpFamilies, dns: &[IpAddr]) -> Self {
         let topology = NodeTopology { node: node.into(), ..NodeTopology::default() };
-        Self { topology, dual_stack, dns: dns.to_vec(), ..Self::default() }
-    }
-
-    fn families(&self) -> &'static [IpFamily] {
-        if self.dual_stack { &IpFamily::ALL } else { &IpFamily::ALL[..1] }
+        Self { topology, families, dns: dns.to_vec(), ..Self::default() }
     }
 
     /// Applies a watch event for a Service. A Service that another proxy implements counts as deleted.
@@ -222,13 +218,13 @@ impl Model {
     /// headless Service.
     pub fn ports(&self, key: &str) -> BTreeMap<String, ServicePort> {
         if let Some(pod) = self.pods.get(key) {
-            return self.families().iter().flat_map(|family| host_ports(key, pod, *family)).collect();
+            return self.families.as_slice().iter().flat_map(|family| host_ports(key, pod, *family)).collect();
         }
         let Some(service) = self.decode_service(key) else { return BTreeMap::new() };
         // The slices of a headless Service are not needed.
         let slices = LazyCell::new(|| self.decode_slices(key));
         let mut ports = BTreeMap::new();
-        for family in self.families() {
+        for family in self.families.as_slice() {
             let cluster_ips = cluster_ips_in_family(&service, *family);
             if cluster_ips.is_empty() {
                 continue;
@@ -451,7 +447,7 @@ pub(super) mod tests {
 
     #[test]
     fn ready_endpoints_take_precedence_over_terminating_ones() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
         model
             .apply_slice(
@@ -472,7 +468,7 @@ pub(super) mod tests {
 
     #[test]
     fn only_changed_services_are_reported() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         assert_eq!(model.take_changed().len(), 1);
         model.apply_service(EventType::Modified, &web("d", "10.43.0.7", 0)).unwrap();
@@ -483,7 +479,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_model_shares_only_the_latest_objects() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         let versions = [(); 2].map(|()| [web("d", "10.43.0.7", 0), slice("d", &[])]);
         for [service, endpoint_slice] in &versions {
             model.apply_service(EventType::Modified, service).unwrap();
@@ -501,7 +497,7 @@ pub(super) mod tests {
             let spec = json!({ "type": "LoadBalancer", "clusterIPs": ["10.43.0.7"], "ports": [{ "port": 80 }],
                 "loadBalancerSourceRanges": field });
             let service = object("d", "web", &[], json!({ "metadata": { "annotations": annotations }, "spec": spec }));
-            let mut model = Model::new("n1", false, &[]);
+            let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
             model.apply_service(EventType::Added, &service).unwrap();
             assert_eq!(model.ports("d/web")["d/web:80/tcp"].source_ranges.as_ref().map(|r| r.len()), Some(expected));
         }
@@ -509,7 +505,7 @@ pub(super) mod tests {
 
     #[test]
     fn headless_service_has_no_rules() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "None", 0)).unwrap();
         assert!(model.ports("d/web").is_empty());
     }
@@ -524,7 +520,7 @@ pub(super) mod tests {
 
     #[test]
     fn service_has_no_rules_while_it_is_labeled_for_another_proxy() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         let service = web("d", "10.43.0.7", 0);
         let labeled_service = with_empty_label(service.clone(), SERVICE_PROXY_NAME_LABEL);
         for (version, port_count) in [(&service, 1), (&labeled_service, 0), (&service, 1)] {
@@ -536,7 +532,7 @@ pub(super) mod tests {
 
     #[test]
     fn slice_is_ignored_while_it_is_labeled_as_headless() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         let endpoint_slice = slice("d", &[("10.42.0.2", "n1", Some(true))]);
         let labeled_slice = with_empty_label(endpoint_slice.clone(), HEADLESS_LABEL);
@@ -560,7 +556,7 @@ pub(super) mod tests {
                 "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]});
             object("d", "web-x", &[(SERVICE_NAME_LABEL, "web")], body)
         };
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         model.apply_node(EventType::Added, &object("", "n1", &[(ZONE_LABEL, "b")], json!({}))).unwrap();
         for (zones, expected) in [(["a", "b"], 1), (["a", ""], 2), (["a", "a"], 2), (["b", "b"], 2)] {
@@ -576,7 +572,7 @@ pub(super) mod tests {
 
     #[test]
     fn unreachable_servers_are_removed_from_the_api_endpoints() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         let spec = json!({"clusterIPs": ["10.43.0.1"], "ports": [{"port": 443}]});
         model.apply_service(EventType::Added, &object("default", "kubernetes", &[], json!({ "spec": spec }))).unwrap();
         let endpoints = ["10.0.0.1", "10.0.0.2"].map(|ip| json!({"addresses": [ip]}));
@@ -601,7 +597,7 @@ pub(super) mod tests {
 
     #[test]
     fn endpoints_with_reserved_addresses_are_ignored() {
-        let mut model = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", IpFamilies::IPV4, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         let reserved =
             [("127.0.0.1", "n1", Some(true)), ("169.254.0.1", "n1", Some(true)), ("224.0.0.1", "n1", Some(true))];

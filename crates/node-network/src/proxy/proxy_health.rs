@@ -6,7 +6,7 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use kybern_api::environment::Clock;
-use kybern_api::net::IpFamily;
+use kybern_api::net::{IpFamilies, IpFamily};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
@@ -49,9 +49,8 @@ impl std::fmt::Debug for ProxyHealth {
 
 impl ProxyHealth {
     /// Creates the health check, which listens on `address` if there is one.
-    pub fn new(address: Option<SocketAddr>, dual_stack: bool, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let families: &'static [IpFamily] = if dual_stack { &IpFamily::ALL } else { &IpFamily::ALL[..1] };
-        Arc::new(Self { address, families, clock, updates: Mutex::default() })
+    pub fn new(address: Option<SocketAddr>, families: IpFamilies, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { address, families: families.as_slice(), clock, updates: Mutex::default() })
     }
 
     /// Records that the rules have to be updated.
@@ -175,7 +174,8 @@ mod tests {
     #[tokio::test]
     async fn a_proxy_that_cannot_write_its_rules_becomes_unhealthy() {
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
-        let (health, this_node) = (ProxyHealth::new(None, true, clock.clone()), node(json!({ "metadata": {} })));
+        let (health, this_node) =
+            (ProxyHealth::new(None, IpFamilies::DUAL_STACK, clock.clone()), node(json!({ "metadata": {} })));
         let (code, body) = get_health(&health, "/healthz", Some(&this_node)).await;
         let time = "2026-01-01T00:00:00Z";
         let starting = json!({ "lastUpdated": time, "currentTime": time, "healthy": true, "nodeEligible": true });
@@ -201,7 +201,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_is_being_deleted_gets_no_traffic() {
-        let health = ProxyHealth::new(None, false, Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())));
+        let health = ProxyHealth::new(
+            None,
+            IpFamilies::IPV4,
+            Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())),
+        );
         let tainted_node =
             |key: &str| node(json!({ "metadata": {}, "spec": { "taints": [{ "key": key, "effect": "x" }] } }));
         let deleting_node = node(json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
@@ -219,7 +223,11 @@ mod tests {
 
     #[tokio::test]
     async fn health_check_is_served_over_http() {
-        let health = ProxyHealth::new(None, false, Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())));
+        let health = ProxyHealth::new(
+            None,
+            IpFamilies::IPV4,
+            Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())),
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let respond = move |path: &str| health.respond(path, None);

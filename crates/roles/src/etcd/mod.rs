@@ -17,7 +17,7 @@ use kybern_config::ServerConfig;
 use kybern_etcd::Dependencies;
 use kybern_raftstore::node::RaftStore;
 use objects::StoredObjects;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -42,7 +42,7 @@ pub(super) async fn listen(config: &ServerConfig) -> Result<Option<TcpListener>>
 /// Returns the entry in this server's member metadata that tells clients where to find its etcd API.
 pub(super) fn member_metadata(config: &ServerConfig) -> Option<(String, String)> {
     let address = config.etcd_listen?;
-    let ip = if address.ip().is_unspecified() { IpAddr::from(config.address) } else { address.ip() };
+    let ip = if address.ip().is_unspecified() { config.address } else { address.ip() };
     Some((ADDRESS_KEY.to_owned(), SocketAddr::new(ip, address.port()).to_string()))
 }
 

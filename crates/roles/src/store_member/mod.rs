@@ -8,6 +8,7 @@ use super::{etcd, join};
 use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 use kybern_api::environment::SystemClock;
+use kybern_api::net::IpFamily;
 use kybern_authn::join::JoinToken;
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::tls;
@@ -21,6 +22,7 @@ use kybern_support::clock;
 use kybern_upgrade::level;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -211,7 +213,8 @@ fn store_config(
     membership: &Membership,
 ) -> Result<node::Config> {
     let (identity, trust) = cert_manager.peer_credentials.clone();
-    let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
+    let mut advertise =
+        Member { peer: SocketAddr::new(config.address, config.peer_port).to_string(), meta: BTreeMap::new() };
     advertise.meta.insert("name".to_owned(), config.name.clone());
     advertise.meta.insert(VERSION_KEY.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
     advertise.meta.insert(LEVEL_KEY.to_owned(), level::MAX_SUPPORTED_LEVEL.to_string());
@@ -219,14 +222,14 @@ fn store_config(
         advertise = advertise.into_witness();
         node::LogLimits::for_witness(kybern_raftstore::disk_usage(&config.data_dir)?)
     } else {
-        advertise.meta.insert(API_ADDRESS_KEY.to_owned(), format!("{}:{}", config.address, config.api_port));
+        advertise.meta.insert(API_ADDRESS_KEY.to_owned(), SocketAddr::new(config.address, config.api_port).to_string());
         node::LogLimits::default()
     };
     Ok(node::Config {
         data_dir: store_dir(config),
         cluster: membership.cluster_id.clone(),
         id: membership.member_id,
-        listen: format!("0.0.0.0:{}", config.peer_port),
+        listen: SocketAddr::new(IpFamily::of(config.address).unspecified(), config.peer_port).to_string(),
         advertise,
         tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),
         tls_client: Arc::new(tls::client(trust, Some(identity))?),

@@ -146,7 +146,8 @@ impl Write {
         let DecodedBody { mut tree, warnings, has_type_meta, .. } = decoded;
         // This comes first because `prepare` discards parts of the decoded object, such as a new pod's status.
         let bytes = with_revision(&encode(def, &tree), 1);
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         def.strategy.prepare(&ctx, &mut tree, old);
         let mut causes = Vec::new();
         validate::metadata(&ctx, &tree, old, &mut causes);

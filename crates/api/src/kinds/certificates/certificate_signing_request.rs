@@ -274,7 +274,8 @@ mod tests {
         let status = json!({"certificate": "eA==", "conditions": [
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"}]});
         let update_through = |subresource: &str| {
-            let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+            let ctx =
+                Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
             let mut obj = json!({ "spec": {}, "status": status });
             CertificateSigningRequest.prepare(&ctx, &mut obj, Some(&json!({"spec": {}})));
             let condition_summaries: Vec<String> = tree::list(&obj, "status.conditions")

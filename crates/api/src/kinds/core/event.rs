@@ -159,7 +159,8 @@ mod tests {
 
     fn invalid_fields(group: &str, event: &Value, old: Option<&Value>) -> Vec<String> {
         let def = kinds::find(group, "events").expect("a built-in kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let mut out = Causes::new();
         Event.validate(&ctx, event, old, &mut out);
         out.into_iter().map(|c| c.field).collect()

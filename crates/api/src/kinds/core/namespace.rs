@@ -129,7 +129,7 @@ mod tests {
             def: kinds::find("", "namespaces").expect("a built-in kind"),
             subresource: "",
             now: jiff::Timestamp::UNIX_EPOCH,
-            dual_stack: false,
+            service_families: Default::default(),
         };
         let mut namespace = json!({"metadata": {"name": "a"}});
         Namespace.prepare(&ctx, &mut namespace, None);
@@ -155,7 +155,7 @@ mod tests {
             def: kinds::find("", "namespaces").expect("a built-in kind"),
             subresource: "finalize",
             now: jiff::Timestamp::UNIX_EPOCH,
-            dual_stack: false,
+            service_families: Default::default(),
         };
         let invalid_fields = |finalizer: &str, old: Option<&Value>| {
             let (namespace, mut out) = (json!({"spec": {"finalizers": [finalizer]}}), Causes::new());

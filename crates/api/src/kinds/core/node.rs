@@ -136,7 +136,7 @@ mod tests {
             def,
             subresource: "",
             now: jiff::Timestamp::from_second(second).expect("a time"),
-            dual_stack: false,
+            service_families: Default::default(),
         };
         let taint = |effect: &str| json!({"key": "k", "value": "v", "effect": effect});
         let mut node = json!({"spec": {"taints": [taint("NoExecute"), taint("NoSchedule")]}});

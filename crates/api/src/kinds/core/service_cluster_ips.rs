@@ -3,7 +3,7 @@
 
 use super::service_strategy::{HEADLESS, ServiceType};
 use crate::kind::{AllocationRequest, Causes, Pool};
-use crate::net::IpFamily;
+use crate::net::{IpFamilies, IpFamily};
 use crate::tree;
 use crate::validate::field::{DuplicateChecker, Field};
 use crate::validate::validate_ip;
@@ -18,8 +18,8 @@ const PREFER_DUAL_STACK: &str = "PreferDualStack";
 const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Synchronises `clusterIP` and `clusterIPs`, and assigns the IP families. Contradictory fields are left unchanged so
-/// that [`validate`] rejects them. `dual_stack` is true if the cluster has both families.
-pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, dual_stack: bool) {
+/// that [`validate`] rejects them.
+pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, configured: IpFamilies) {
     if !ServiceType::of(spec).has_cluster_ip {
         return;
     }
@@ -40,9 +40,9 @@ pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, dua
     }
     let mut families = requested_families(spec);
     if families.is_empty() {
-        families.push(IpFamily::V4.as_str().into());
+        families.push(configured.primary.as_str().into());
     }
-    let may_add_secondary = !is_single_stack && (dual_stack || allows_any_family);
+    let may_add_secondary = !is_single_stack && (configured.is_dual_stack || allows_any_family);
     if may_add_secondary
         && let [primary] = families.as_slice()
         && let Some(family) = primary.as_str().and_then(IpFamily::from_name)
@@ -125,7 +125,7 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
 }
 
 /// Validates the cluster IPs and families against each other, the cluster's configuration and the stored object.
-pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, dual_stack: bool, out: &mut Causes) {
+pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, configured: IpFamilies, out: &mut Causes) {
     let errors_before = out.len();
     validate_cluster_ips(spec, out);
     validate_ip_families(spec, out);
@@ -147,7 +147,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, dual_stac
             policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
-    if dual_stack || is_headless_without_selector(spec.value) {
+    if configured.is_dual_stack || is_headless_without_selector(spec.value) {
         return;
     }
     // A policy and families that were assigned while the cluster was dual-stack remain valid.
@@ -158,7 +158,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, dual_stac
     if is_unchanged(FAMILIES) {
         return;
     }
-    for family in spec.field(FAMILIES).items().filter(|f| f.text() != IpFamily::V4.as_str()) {
+    for family in spec.field(FAMILIES).items().filter(|f| f.text() != configured.primary.as_str()) {
         family.invalid("not configured on this cluster", out);
     }
 }
@@ -237,15 +237,20 @@ mod tests {
     use kybern_json::json;
 
     const BOTH_FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
-    const DUAL_STACK_CLUSTER: bool = true;
-    const IPV4_CLUSTER: bool = false;
+    const DUAL_STACK_CLUSTER: IpFamilies = IpFamilies::DUAL_STACK;
+    const IPV4_CLUSTER: IpFamilies = IpFamilies::IPV4;
+    const IPV6_CLUSTER: IpFamilies = IpFamilies { primary: IpFamily::V6, is_dual_stack: false };
 
     /// Returns the resulting spec, or the error messages.
-    fn assign_and_validate(mut spec: Value, old_spec: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
+    fn assign_and_validate(
+        mut spec: Value,
+        old_spec: Option<&Value>,
+        configured: IpFamilies,
+    ) -> Result<Value, Vec<String>> {
         tree::set_default(&mut spec, "type", "ClusterIP");
-        assign_ip_families(&mut spec, old_spec, dual_stack);
+        assign_ip_families(&mut spec, old_spec, configured);
         let mut out = Causes::new();
-        validate(&Field::root(&spec), old_spec, dual_stack, &mut out);
+        validate(&Field::root(&spec), old_spec, configured, &mut out);
         if let Some(old_spec) = old_spec {
             validate_update(&Field::root(&spec), &Field::root(old_spec), &mut out);
         }
@@ -257,6 +262,7 @@ mod tests {
     fn families_depend_on_the_policy_and_the_cluster_configuration() {
         let cases = [
             (json!({}), IPV4_CLUSTER, "SingleStack", &BOTH_FAMILIES[..1], 1),
+            (json!({}), IPV6_CLUSTER, "SingleStack", &BOTH_FAMILIES[1..], 1),
             (json!({}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[..1], 1),
             (json!({"ipFamilyPolicy": "PreferDualStack"}), IPV4_CLUSTER, "PreferDualStack", &BOTH_FAMILIES[..1], 1),
             (
@@ -291,9 +297,9 @@ mod tests {
                 0,
             ),
         ];
-        for (spec, dual_stack, policy, families, request_count) in cases {
+        for (spec, configured, policy, families, request_count) in cases {
             let resolved =
-                assign_and_validate(spec.clone(), None, dual_stack).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
+                assign_and_validate(spec.clone(), None, configured).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
             let found = (&resolved[POLICY], &resolved[FAMILIES], cluster_ip_requests(&resolved).len());
             assert_eq!(found, (&json!(policy), &json!(families), request_count), "{spec}");
         }
@@ -315,6 +321,7 @@ mod tests {
                 "no more than one IP for each IP family",
             ),
             (json!({"clusterIP": "10.43.0.7", "ipFamilies": ["IPv6"]}), DUAL_STACK_CLUSTER, "expected an IPv6 value"),
+            (json!({"ipFamilies": ["IPv4"]}), IPV6_CLUSTER, "not configured on this cluster"),
             (json!({"ipFamilies": ["IPv5"]}), DUAL_STACK_CLUSTER, "Unsupported value: \"IPv5\""),
             (
                 json!({"ipFamilies": ["IPv4", "IPv4"], "ipFamilyPolicy": "PreferDualStack"}),
@@ -322,8 +329,8 @@ mod tests {
                 "Duplicate value",
             ),
         ];
-        for (spec, dual_stack, message) in cases {
-            let errors = assign_and_validate(spec.clone(), None, dual_stack).expect_err(message);
+        for (spec, configured, message) in cases {
+            let errors = assign_and_validate(spec.clone(), None, configured).expect_err(message);
             assert!(errors[0].contains(message), "{spec}: {errors:?}");
         }
     }

@@ -58,7 +58,7 @@ impl Strategy for Service {
                 service_update::patch_allocated_values(obj, old);
             }
             if let Some(spec) = obj.get_mut("spec") {
-                service_cluster_ips::assign_ip_families(spec, old.and_then(|o| o.get("spec")), ctx.dual_stack);
+                service_cluster_ips::assign_ip_families(spec, old.and_then(|o| o.get("spec")), ctx.service_families);
             }
         }
         let is_load_balancer = ServiceType::of(obj.get("spec").unwrap_or(&Value::Null)).is_load_balancer;
@@ -111,7 +111,7 @@ impl Strategy for Service {
                 let message = format!("may not be set to 'None' for {} services", spec.field("type").text());
                 spec.field("clusterIP").invalid(&message, out);
             }
-            service_cluster_ips::validate(&spec, old.and_then(|o| o.get("spec")), ctx.dual_stack, out);
+            service_cluster_ips::validate(&spec, old.and_then(|o| o.get("spec")), ctx.service_families, out);
         } else {
             validate_external_name(&spec, out);
         }
@@ -408,7 +408,8 @@ mod tests {
 
     fn new_service(spec: Value) -> Value {
         let def = kinds::find("", "services").expect("a built-in kind");
-        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let ctx =
+            Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
         let mut service = json!({ "spec": spec });
         Service.set_defaults(&mut service);
         Service.prepare(&ctx, &mut service, None);

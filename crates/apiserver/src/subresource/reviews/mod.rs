@@ -57,7 +57,12 @@ pub(crate) async fn run(
     server.storage.cache_barrier().await?;
     AdmissionPipeline::new(server, &auth, resource).admit(Operation::Create, auth.name(), Some(&mut obj), None).await?;
     let mut causes = Vec::new();
-    def.strategy.validate(&Context { def, subresource: "", now: auth.now, dual_stack: false }, &obj, None, &mut causes);
+    def.strategy.validate(
+        &Context { def, subresource: "", now: auth.now, service_families: Default::default() },
+        &obj,
+        None,
+        &mut causes,
+    );
     if !causes.is_empty() {
         return Err(Status::invalid(&def.group, &def.kind, "", causes));
     }

@@ -70,7 +70,7 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
             return format!("{body_type:?} {status}");
         }
     };
-    let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+    let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, service_families: Default::default() };
     let mut new = tree.clone();
     def.strategy.prepare(&ctx, &mut new, None);
     let mut causes = Vec::new();

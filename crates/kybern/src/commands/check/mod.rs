@@ -135,7 +135,7 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
     findings.extend(etcd_port.as_ref().map(ports::check));
     let machine = PlannedMachine {
         ingress_ports: Vec::new(),
-        address: config.address.into(),
+        address: config.address,
         pod_cidrs: None,
         dns: Vec::new(),
         api_port,
@@ -175,7 +175,7 @@ async fn check_agent(args: AgentArgs) -> Vec<Finding> {
     let has_ingress = !config.disabled_components.contains(&Component::Ingress);
     let machine = PlannedMachine {
         ingress_ports: if has_ingress { vec![config.ingress_ports.0, config.ingress_ports.1] } else { Vec::new() },
-        address: config.address.into(),
+        address: config.address,
         pod_cidrs: Some(config.cluster_cidr),
         dns: config.service_cidr.addresses_at(SERVICE_IP_INDEX).collect(),
         api_port: None,

@@ -10,7 +10,7 @@ use kybern_json::{Value, json};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 /// The specification's error codes.
@@ -197,7 +197,7 @@ fn status(conf: &NetConf) -> Result<(), CniError> {
 
 fn check_cidr_size(conf: &NetConf) -> Result<(), CniError> {
     match conf.pod_cidr.prefix_len() {
-        1..=30 => Ok(()),
+        length @ 1.. if length + 2 <= conf.pod_cidr.max_prefix_len() => Ok(()),
         _ => Err(CniError::new(error_code::INVALID_CONFIG, format!("podCIDR {} is too small for pods", conf.pod_cidr))),
     }
 }
@@ -209,7 +209,7 @@ fn add(conf: &NetConf, args: &CmdArgs) -> Result<Value, CniError> {
 }
 
 /// Gives the sandbox an address and a link. Undoes everything on failure.
-fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]), CniError> {
+fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(IpAddr, [u8; 6]), CniError> {
     let sandbox_netns = args.netns()?.to_path_buf();
     let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
     match setup_veth(conf, args, &sandbox_netns, address) {
@@ -225,7 +225,7 @@ fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]),
 ///
 /// # Errors
 /// When the link or the address cannot be set up.
-pub fn attach(conf: &NetConf, container: &str, netns: &Path, pod: &str) -> io::Result<Ipv4Addr> {
+pub fn attach(conf: &NetConf, container: &str, netns: &Path, pod: &str) -> io::Result<IpAddr> {
     let interface = ATTACHED_INTERFACE.to_owned();
     let args = CmdArgs { container: container.into(), netns: Some(netns.to_owned()), interface, pod: pod.into() };
     attach_sandbox(conf, &args).map(|(address, _)| address).map_err(|error| io::Error::other(error.message))
@@ -252,7 +252,7 @@ pub fn remove_attachment(conf: &NetConf, owner: &str) -> io::Result<()> {
     AddressStore::open(&conf.data_dir, conf.pod_cidr)?.release(owner)
 }
 
-fn add_result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Value {
+fn add_result(conf: &NetConf, args: &CmdArgs, address: IpAddr, mac: [u8; 6]) -> Value {
     let mac = mac.map(|b| format!("{b:02x}")).join(":");
     let addresses_and_gateways: Vec<(IpNet, IpNet)> =
         conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();
@@ -287,7 +287,7 @@ fn default_destination(address: IpNet) -> IpNet {
 }
 
 /// Creates the bridge if it is missing, and the veth pair between it and the sandbox. Returns the pod's MAC address.
-fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox_netns: &Path, address: Ipv4Addr) -> io::Result<[u8; 6]> {
+fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox_netns: &Path, address: IpAddr) -> io::Result<[u8; 6]> {
     setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, sandbox_netns, address)
 }
 
@@ -297,7 +297,7 @@ fn setup_veth_in(
     conf: &NetConf,
     args: &CmdArgs,
     sandbox_netns: &Path,
-    address: Ipv4Addr,
+    address: IpAddr,
 ) -> io::Result<[u8; 6]> {
     let (node_conf, mtu, limits) = (conf.clone(), conf.mtu(), conf.runtime_config.bandwidth);
     let host_end = args.host_link_name();

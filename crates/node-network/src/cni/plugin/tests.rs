@@ -63,7 +63,7 @@ fn attached_pods_reach_each_other() {
 
 /// Runs the main steps of ADD, and treats the calling thread's network namespace as the node's. Each thread in a test
 /// process may be in a different namespace.
-fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<Ipv4Addr> {
+fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<IpAddr> {
     let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
     setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, args.netns.as_deref().unwrap(), address)?;
     Ok(address)

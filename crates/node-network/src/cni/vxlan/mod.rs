@@ -4,14 +4,16 @@
 
 use crate::net::link::{Link, Links, VxlanConfig, route_destination};
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
-use kybern_api::net::{ClusterCidrs, address_at};
+use ipnet::IpNet;
+use kybern_api::net::{ClusterCidrs, IpFamily, address_at};
 use kybern_api::object::Object;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::LinkFlags;
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -22,7 +24,9 @@ const VNI: u32 = 1;
 /// The overlay's UDP port, which is the same on all nodes.
 pub const PORT: u16 = 8472;
 /// The size of the outer headers (IPv4, UDP, VXLAN, Ethernet) in bytes.
-const OVERHEAD: u32 = 50;
+const IPV4_OVERHEAD: u32 = 50;
+/// The size of the outer headers with IPv6.
+const IPV6_OVERHEAD: u32 = 70;
 /// The delay before failed route changes are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,10 +43,10 @@ pub enum Backend {
 /// A node in the overlay network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerNode {
-    /// The node's podCIDRs.
+    /// The node's podCIDRs. Of two, the IPv4 range is first, because pod addresses are allocated in the smaller one.
     pub pod_cidrs: ClusterCidrs,
     /// The node's address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -80,45 +84,51 @@ impl PeerNode {
     pub fn from_node(node: &Object) -> Option<Self> {
         let view: Node = node.deserialize().ok()?;
         let address = view.status.addresses.iter().find(|a| a.kind == "InternalIP")?.address.parse().ok()?;
-        let v6 = view.spec.pod_cidrs.iter().find_map(|range| range.parse().ok());
-        Some(Self { pod_cidrs: ClusterCidrs { v4: view.spec.pod_cidr.parse().ok()?, v6 }, address })
+        let ranges = view.spec.pod_cidrs.iter().chain([&view.spec.pod_cidr]).filter_map(|r| r.parse::<IpNet>().ok());
+        let [v4, v6] = IpFamily::ALL.map(|family| ranges.clone().find(|range| IpFamily::of(range.addr()) == family));
+        Some(Self { pod_cidrs: ClusterCidrs { primary: v4.or(v6)?, secondary: v4.and(v6) }, address })
     }
 
     /// Returns the MAC address of the node's overlay device. It is derived from the node's address, so it need not be
     /// announced.
     fn mac(&self) -> [u8; 6] {
-        let [a, b, c, d] = self.address.octets();
-        // 0x02 marks the address as locally administered, and 0x6b is the ASCII letter `k`.
-        [0x02, 0x6b, a, b, c, d]
+        // 0x02 and 0x06 mark the address as locally administered, and 0x6b is the ASCII letter `k`.
+        match self.address {
+            IpAddr::V4(address) => {
+                let [a, b, c, d] = address.octets();
+                [0x02, 0x6b, a, b, c, d]
+            }
+            IpAddr::V6(address) => {
+                let hash = Sha256::digest(address.octets());
+                [0x06, hash[0], hash[1], hash[2], hash[3], hash[4]]
+            }
+        }
     }
 
-    /// Returns the overlay device's IPv4 address: the network address of the podCIDR.
-    fn overlay_address(&self) -> Ipv4Addr {
-        self.pod_cidrs.v4.network()
+    /// Returns the overlay device's IPv4 address, if the node has IPv4 pods.
+    pub(crate) fn overlay_address(&self) -> Option<IpAddr> {
+        self.pod_cidrs.range(IpFamily::V4).map(overlay_source)
     }
 
     /// Returns the next hop for IPv6 routes to the node's pods, with either backend. It is a link-local address derived
-    /// from the node's IPv4 address, so nodes do not need a configured IPv6 address.
+    /// from the node's address, so nodes do not need a configured IPv6 address.
     fn link_local_address(&self) -> Ipv6Addr {
-        let [a, b, c, d] = self.address.octets().map(u16::from);
-        Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0x6b, a << 8 | b, c << 8 | d)
-    }
-
-    fn overlaps(&self, other: &Self) -> bool {
-        let mut pairs = self.pod_cidrs.ranges().flat_map(|a| other.pod_cidrs.ranges().map(move |b| (a, b)));
-        pairs.any(|(a, b)| a.contains(&b) || b.contains(&a))
+        let [_, a, b, c, d, e] = self.mac().map(u16::from);
+        Ipv6Addr::new(0xfe80, 0, 0, 0, 0, a, b << 8 | c, d << 8 | e)
     }
 }
 
-/// Returns each address of a Node, paired with the source address that the node's own traffic has in the overlay. For
-/// IPv6, the overlay's device has only a link-local address, so the kernel picks the address of the bridge.
+/// Returns the source address that a node's own traffic has in the overlay. For IPv4, it is the network address of the
+/// podCIDR. For IPv6, the overlay's device has only a link-local address, so the kernel picks that of the bridge.
+pub(crate) fn overlay_source(pod_cidr: IpNet) -> IpAddr {
+    address_at(pod_cidr, pod_cidr.addr().is_ipv6().into())
+}
+
+/// Returns each address of a Node, paired with its [`overlay_source`].
 pub(crate) fn overlay_sources(node: &Object) -> Vec<(IpAddr, IpAddr)> {
     let (Some(peer), Ok(view)) = (PeerNode::from_node(node), node.deserialize::<Node>()) else { return Vec::new() };
     let internal_addresses = view.status.addresses.iter().filter(|a| a.kind == "InternalIP");
-    let with_source = |address: IpAddr| match address {
-        IpAddr::V4(_) => Some((address, peer.overlay_address().into())),
-        IpAddr::V6(_) => Some((address, address_at(peer.pod_cidrs.v6?.into(), 1))),
-    };
+    let with_source = |address: IpAddr| Some((address, overlay_source(peer.pod_cidrs.range(IpFamily::of(address))?)));
     internal_addresses.filter_map(|a| with_source(a.address.parse().ok()?)).collect()
 }
 
@@ -146,7 +156,7 @@ impl Overlay {
     /// When no link has the node's address, or on a netlink failure.
     pub async fn start(this_node: PeerNode, backend: Backend) -> io::Result<Self> {
         let links = Links::open()?;
-        let underlay = links.find_by_address(IpAddr::V4(this_node.address)).await?;
+        let underlay = links.find_by_address(this_node.address).await?;
         let config = VxlanConfig {
             name: DEVICE.into(),
             vni: VNI,
@@ -154,11 +164,13 @@ impl Overlay {
             local: this_node.address,
             device: underlay.index,
             mac: this_node.mac(),
-            mtu: underlay.mtu.saturating_sub(OVERHEAD),
+            mtu: Self::pod_mtu(underlay.mtu, this_node.address, Backend::Vxlan),
         };
         // The device's address comes from the node's podCIDR. If the podCIDR has changed, the device is recreated.
-        let has_address =
-            links.find_by_address(IpAddr::V4(this_node.overlay_address())).await.is_ok_and(|l| l.name == DEVICE);
+        let has_address = match this_node.overlay_address() {
+            Some(address) => links.find_by_address(address).await.is_ok_and(|link| link.name == DEVICE),
+            None => true,
+        };
         if backend == Backend::HostGw || !has_address || !links.has_vxlan(&config).await? {
             links.delete(DEVICE).await?;
         }
@@ -190,18 +202,21 @@ impl Overlay {
 
     /// Assigns the device's own addresses.
     async fn assign_addresses(&self) -> io::Result<()> {
-        if self.backend == Backend::Vxlan {
-            self.links.add_address(&self.device.name, IpAddr::V4(self.this_node.overlay_address()), 32).await?;
+        if self.backend == Backend::Vxlan
+            && let Some(address) = self.this_node.overlay_address()
+        {
+            self.links.add_address(&self.device.name, address, 32).await?;
         }
-        if self.this_node.pod_cidrs.v6.is_some() {
+        if self.this_node.pod_cidrs.has_ipv6() {
             self.links.add_address(&self.device.name, IpAddr::V6(self.this_node.link_local_address()), 64).await?;
         }
         Ok(())
     }
 
-    /// Returns the MTU of pod links in bytes, given the MTU of the node's link.
-    pub fn pod_mtu(underlay_mtu: u32, backend: Backend) -> u32 {
-        if backend == Backend::Vxlan { underlay_mtu.saturating_sub(OVERHEAD) } else { underlay_mtu }
+    /// Returns the MTU of pod links in bytes, given the MTU and the address of the node's link.
+    pub fn pod_mtu(underlay_mtu: u32, address: IpAddr, backend: Backend) -> u32 {
+        let overhead = if address.is_ipv4() { IPV4_OVERHEAD } else { IPV6_OVERHEAD };
+        if backend == Backend::Vxlan { underlay_mtu.saturating_sub(overhead) } else { underlay_mtu }
     }
 
     /// Adds or updates the routes to the node called `name`, or removes them if `peer` is None. [`Overlay::repair`]
@@ -221,7 +236,7 @@ impl Overlay {
         }
         if let Some(new_peer) = peer {
             let others = self.peers.iter().filter(|(other, _)| *other != name).map(|(_, peer)| peer);
-            if let Some(other) = others.chain([&self.this_node]).find(|o| o.overlaps(&new_peer)) {
+            if let Some(other) = others.chain([&self.this_node]).find(|o| o.pod_cidrs.overlaps(new_peer.pod_cidrs)) {
                 let (pod_cidrs, other_cidrs, other_ip) = (new_peer.pod_cidrs, other.pod_cidrs, other.address);
                 let text = format!("pod network {pod_cidrs} of node {name} overlaps {other_cidrs} of {other_ip}");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
@@ -263,25 +278,25 @@ impl Overlay {
 
     async fn add_routes(&self, peer: PeerNode) -> io::Result<()> {
         let device = &self.device.name;
-        let (overlay_ip, link_local_ip) = (IpAddr::V4(peer.overlay_address()), IpAddr::V6(peer.link_local_address()));
-        let next_hop = match self.backend {
-            Backend::HostGw => IpAddr::V4(peer.address),
-            Backend::Vxlan => {
-                self.links.add_neighbor(device, overlay_ip, peer.mac()).await?;
-                self.links.add_fdb_entry(device, peer.mac(), IpAddr::V4(peer.address)).await?;
-                overlay_ip
-            }
-        };
-        let onlink = true;
-        self.links.add_route(peer.pod_cidrs.v4.into(), Some(next_hop), device, onlink).await?;
-        // If this node has no IPv6 podCIDR, it needs no IPv6 routes to other nodes.
-        let Some(range) = peer.pod_cidrs.v6.filter(|_| self.this_node.pod_cidrs.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
-            self.links.add_neighbor(device, link_local_ip, peer.mac()).await?;
+            self.links.add_fdb_entry(device, peer.mac(), peer.address).await?;
         }
-        // A link-local next hop is always directly reachable, so it does not need the flag.
-        let onlink = false;
-        self.links.add_route(range.into(), Some(link_local_ip), device, onlink).await
+        // This node needs routes only in the families that its own pods have.
+        for family in self.this_node.pod_cidrs.families().as_slice() {
+            let Some(range) = peer.pod_cidrs.range(*family) else { continue };
+            let next_hop = match (range, self.backend) {
+                (IpNet::V4(_), Backend::HostGw) => peer.address,
+                (IpNet::V4(_), Backend::Vxlan) => overlay_source(range),
+                (IpNet::V6(_), _) => peer.link_local_address().into(),
+            };
+            if self.backend == Backend::Vxlan {
+                self.links.add_neighbor(device, next_hop, peer.mac()).await?;
+            }
+            // A link-local next hop is always directly reachable, so it does not need the flag.
+            let onlink = next_hop.is_ipv4();
+            self.links.add_route(range, Some(next_hop), device, onlink).await?;
+        }
+        Ok(())
     }
 
     /// Waits until [`Overlay::repair`] has something to do. Safe to cancel: nothing is lost.

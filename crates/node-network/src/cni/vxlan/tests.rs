@@ -34,7 +34,7 @@ fn two_nodes(tag: &str) -> [String; 2] {
             }
             links.set_up("lo").await?;
             links.set_up("eth0").await?;
-            links.add_address("eth0", IpAddr::V4(this_node.address), 24).await?;
+            links.add_address("eth0", this_node.address, 24).await?;
             for (address, prefix) in this_node.pod_cidrs.addresses_at(1).zip([32, 128]) {
                 links.add_address("lo", address, prefix).await?;
             }
