@@ -47,4 +47,5 @@ pub mod table_cells;
 pub mod template;
 pub mod tree;
 pub mod validate;
+pub mod wireguard;
 pub mod zpages;

@@ -55,6 +55,9 @@ fn network_options(args: &AgentArgs, conf_dir: Option<PathBuf>, bin_dir: Option<
     let pod_network = match args.flannel_backend.as_deref() {
         None | Some("vxlan") => true,
         Some("none") => false,
+        Some("wireguard-native") => bail!(
+            "--flannel-backend wireguard-native: WireGuard is a cluster setting; remove the flag, and run `kybern net wireguard on`"
+        ),
         Some(other) => bail!("--flannel-backend {other:?}: must be vxlan, or none to use another CNI plugin"),
     };
     if !pod_network && !args.disable_network_policy {
@@ -100,7 +103,8 @@ mod tests {
     fn invalid_combinations_are_errors() {
         for (text, expected) in [
             ("flannel-backend: none", "add --disable-network-policy"),
-            ("flannel-backend: wireguard-native", "must be vxlan, or none"),
+            ("flannel-backend: wireguard-native", "kybern net wireguard on"),
+            ("flannel-backend: ipsec", "must be vxlan, or none"),
             ("image-credential-provider-config: /a.yaml", "set both or neither"),
         ] {
             let error = resolve_file(text).unwrap_err().to_string();

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail};
 use kybern_api::meta::names;
 use kybern_api::net::{ClusterCidrs, IpFamily};
+use kybern_api::validate::endpoint_ip_error;
 use kybern_node_network::node_address::default_route_address;
 use kybern_support::defaults;
 use std::net::IpAddr;
@@ -97,6 +98,15 @@ pub(super) fn own_addresses(node_ip: Option<String>, family: IpFamily) -> Result
     let primary = primary
         .with_context(|| format!("--node-ip {node_ip}: the cluster needs an {name} address; add one, {remedy}"))?;
     Ok((primary, addresses.into_iter().find(|address| *address != primary)))
+}
+
+/// Parses `--node-external-ip`.
+pub(super) fn external_addresses(value: Option<String>) -> Result<Vec<IpAddr>> {
+    let addresses = value.map(|text| parse_addresses("node-external-ip", &text)).transpose()?.unwrap_or_default();
+    if let Some(ip) = addresses.iter().find(|ip| endpoint_ip_error(**ip).is_some() || ip.is_multicast()) {
+        bail!("--node-external-ip {ip}: other machines cannot reach this address; use the node's public one");
+    }
+    Ok(addresses)
 }
 
 /// Parses one address, or one per family with a comma between them.

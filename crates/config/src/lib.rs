@@ -143,6 +143,8 @@ pub struct AgentConfig {
     pub is_address_detected: bool,
     /// Address of the node in the other family, for dual-stack.
     pub secondary_address: Option<IpAddr>,
+    /// Addresses at which other networks reach the node.
+    pub external_addresses: Vec<IpAddr>,
     /// Node labels.
     pub labels: Vec<(String, String)>,
     /// Node taints, unparsed.
@@ -353,6 +355,7 @@ impl AgentConfig {
             address,
             is_address_detected,
             secondary_address,
+            external_addresses: addresses::external_addresses(args.node_external_ip)?,
             labels,
             taints: lists::split_at_commas(&args.node_taint),
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),

@@ -50,6 +50,8 @@ pub struct Config {
     pub is_node_ip_detected: bool,
     /// The node's address in the other family of a dual-stack cluster.
     pub secondary_ip: Option<IpAddr>,
+    /// The addresses at which other networks reach the node.
+    pub external_ips: Vec<IpAddr>,
     /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
     pub cgroup_root: String,
     /// The cgroup driver of the runtime. If None, the agent asks the runtime.
@@ -124,6 +126,7 @@ impl Config {
             node_ip,
             is_node_ip_detected: false,
             secondary_ip: None,
+            external_ips: Vec::new(),
             cgroup_root: format!("/{}/{name}", defaults::CGROUP_ROOT),
             cgroup_driver: None,
             runtime_endpoint: None,

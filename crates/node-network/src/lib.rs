@@ -29,6 +29,7 @@ pub mod preflight;
 mod proxy;
 mod slice_index;
 mod teardown;
+pub mod wireguard;
 
 pub use connection::ClusterConnection;
 pub use firewall::iptables_programs;

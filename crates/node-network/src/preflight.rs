@@ -45,6 +45,7 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
         address: machine.address,
         link: link.name,
         backend: Backend::default(),
+        has_wireguard: false,
         api_port: machine.api_port,
         peers: peer.into_iter().collect(),
     };

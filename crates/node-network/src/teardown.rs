@@ -3,14 +3,14 @@
 use crate::cni::{BRIDGE, HOST_LINK_PREFIX, OVERLAY};
 use crate::net::link::Links;
 use crate::net::netns;
-use crate::{firewall, netcheck, policy, proxy};
+use crate::{firewall, netcheck, policy, proxy, wireguard};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use tokio::process::Command;
 
 /// The names of Kybern's nftables tables.
-const TABLES: [&str; 2] = [proxy::TABLE, policy::TABLE];
+const TABLES: [&str; 3] = [proxy::TABLE, policy::TABLE, wireguard::TABLE];
 /// The directory in which container runtimes cache CNI results, and the file name prefix for Kybern's results.
 const CNI_RESULTS_DIR: &str = "/var/lib/cni/results";
 const CNI_RESULT_PREFIX: &str = "kybern-";
@@ -69,7 +69,7 @@ fn own_tables(listing: &str) -> Vec<[&str; 2]> {
     tables.collect()
 }
 
-/// Removes the bridge, the overlay's device and the pods' links.
+/// Removes the bridge, the overlay's devices and the pods' links.
 pub(crate) async fn remove_links() -> io::Result<()> {
     let links = Links::open()?;
     for link in links.list().await? {
@@ -80,10 +80,13 @@ pub(crate) async fn remove_links() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns true for the bridge, the overlay's device and the host ends of pods' veth pairs.
+/// Returns true for the bridge, the overlay's devices and the host ends of pods' veth pairs.
 fn is_own_link(name: &str) -> bool {
     let is_id = |id: &str| id.len() == LINK_ID_LENGTH && id.bytes().all(|c| c.is_ascii_hexdigit());
-    name == BRIDGE || name == OVERLAY || name.strip_prefix(HOST_LINK_PREFIX).is_some_and(is_id)
+    name == BRIDGE
+        || name == OVERLAY
+        || name.starts_with(wireguard::DEVICE)
+        || name.strip_prefix(HOST_LINK_PREFIX).is_some_and(is_id)
 }
 
 async fn remove_loopback_addresses(addresses: &[IpAddr]) -> io::Result<()> {
@@ -130,7 +133,7 @@ mod tests {
 
     #[test]
     fn only_kyberns_own_links_are_deleted() {
-        for own in ["kybern0", "kybern.vx", "ky0a1b2c3d4e"] {
+        for own in ["kybern0", "kybern.vx", "kybern.wg", "ky0a1b2c3d4e"] {
             assert!(is_own_link(own), "{own}");
         }
         for other in ["lo", "eth0", "kyoto", "ky0a1b2c3d4g", "kybern1", "docker0"] {

@@ -142,6 +142,7 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, settings.address);
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
     config.is_node_ip_detected = settings.is_address_detected;
+    config.external_ips.clone_from(&settings.external_addresses);
     config.secondary_ip = settings.secondary_address;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
     config.cgroup_driver = parse_cgroup_driver(settings)?;

@@ -11,6 +11,7 @@ fn lister() -> FakeLister {
     let mut lister = FakeLister::new();
     lister.put("", "namespaces", "", "kube-node-lease", json!({}));
     lister.put("", "nodes", "", "n1", json!({ "metadata": { "uid": "n1-uid" } }));
+    lister.put("", "nodes", "", "peer", node_with_network("peer", "taken", "10.42.2.0/24"));
     let pod = |node: &str, token: Value| {
         json!({
             "metadata": { "uid": "u" },
@@ -381,5 +382,22 @@ fn user_in_the_nodes_group_without_a_node_name_is_denied() {
     for user in ["jane,system:nodes", "system:node:,system:nodes"] {
         let call = TestRequest { user, resource: "configmaps", ..TestRequest::default() };
         assert_eq!(call.send(&lister(), json!({})).expect_err(user).code, 403);
+    }
+}
+
+fn node_with_network(name: &str, key: &str, pod_cidr: &str) -> Value {
+    let metadata = json!({ "name": name, "annotations": { "kybern.io/wireguard-public-key": key } });
+    json!({ "metadata": metadata, "spec": { "podCIDRs": [pod_cidr] } })
+}
+
+#[test]
+fn a_node_cannot_take_the_key_or_the_pod_addresses_of_another() {
+    for operation in [Create, Update] {
+        let write = |key, pod_cidr| write_node(operation, "n1", node_with_network("n1", key, pod_cidr), json!({}));
+        assert_eq!(write("own", "10.42.1.0/24"), Ok(()));
+        assert!(write("taken", "10.42.1.0/24").unwrap_err().contains("the WireGuard key of node \"peer\""));
+        for pod_cidr in ["10.42.2.128/25", "10.42.0.0/16"] {
+            assert!(write("own", pod_cidr).unwrap_err().contains("the pod addresses of node \"peer\""));
+        }
     }
 }

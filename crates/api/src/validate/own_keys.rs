@@ -48,6 +48,7 @@ const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
     ("node", ANNOTATIONS, ("", "PersistentVolume"), UNCHECKED),
     ("node-selector", ANNOTATIONS, ("networking.k8s.io", "IngressClass"), check_node_selector),
     ("recycled-claim", ANNOTATIONS, POD, UNCHECKED),
+    ("wireguard-public-key", ANNOTATIONS, NODE, UNCHECKED),
 ];
 
 /// Returns the warnings for the metadata of an object and of its pod template.

@@ -38,6 +38,9 @@ pub struct AgentArgs {
     /// Address of this node, or an IPv4,IPv6 pair of addresses [default: the source address of the default route]
     #[arg(long, short = 'i')]
     pub node_ip: Option<String>,
+    /// Address at which other networks reach this node, or an IPv4,IPv6 pair. WireGuard and load balancers use it
+    #[arg(long)]
+    pub node_external_ip: Option<String>,
     /// Label to register the node with, key=value; may be given several times
     #[arg(long)]
     pub node_label: Vec<String>,

@@ -98,7 +98,7 @@ pub enum Command {
     Doctor(DoctorArgs),
     /// Write an archive with the state of the cluster and of this machine, without secrets
     SupportBundle(SupportBundleArgs),
-    /// Diagnose the cluster's network
+    /// Diagnose or encrypt the cluster's network
     #[command(subcommand)]
     Net(NetCommand),
     /// Run this machine's kubectl with the administrator's kubeconfig
@@ -258,6 +258,18 @@ pub enum NetCommand {
         /// Also connect to this address outside the cluster, ADDRESS:PORT
         #[arg(long)]
         outside: Option<SocketAddr>,
+        /// Kubeconfig of an administrator
+        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        kubeconfig: kubeconfig::KubeconfigPaths,
+    },
+    /// Turn the encryption of pod traffic between nodes on or off, and show the state of each node
+    Wireguard {
+        /// The new state. Without it, nothing is changed
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
+        /// Turn WireGuard on even if some nodes cannot use it. Their pods lose contact with those of other nodes
+        #[arg(long, requires = "state")]
+        force: bool,
         /// Kubeconfig of an administrator
         #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
         kubeconfig: kubeconfig::KubeconfigPaths,

@@ -118,7 +118,10 @@ impl Translation {
                 return Err(format!("only {} are carried over, not {value}", COMPONENTS.join(", ")));
             }
             "flannel-backend" if !matches!(value, "vxlan" | "none") => {
-                return Err("Kybern's pod network uses VXLAN, which is NOT encrypted".into());
+                return Err(
+                    "Kybern's pod network uses VXLAN, which is NOT encrypted until you run `kybern net wireguard on`"
+                        .into(),
+                );
             }
             "disable-helm-controller" if parse_bool(value) == Some(false) => {}
             "disable-helm-controller" => self.add("disable", "helm-controller"),

@@ -3,7 +3,7 @@
 use crate::extracts::NodeExtract;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kybern_api::net::ClusterCidrs;
+use kybern_api::net::{ClusterCidrs, ranges_overlap};
 use kybern_client::store::{Delta, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
@@ -12,6 +12,8 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use std::collections::HashSet;
 use std::sync::Arc;
 
+/// Limits the search for a free range, because a large IPv6 range has billions.
+const MAX_NODE_RANGES: usize = 1 << 16;
 /// Prefix length of a node's IPv4 pod CIDR, which gives it 254 addresses.
 const NODE_CIDR_MASK_SIZE: u8 = 24;
 
@@ -47,9 +49,11 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster_cidrs: ClusterCidrs) -> Re
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
     let assigned_cidrs: HashSet<IpNet> = nodes.flat_map(|node| node.pod_cidrs).flatten().collect();
+    // A node may have registered with a range of another size. The lookup spares most ranges the scan for that.
+    let is_free = |r: &IpNet| !assigned_cidrs.contains(r) && !assigned_cidrs.iter().any(|a| ranges_overlap(*a, *r));
     let free_cidrs: Option<Vec<String>> = cluster_cidrs
         .ranges()
-        .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !assigned_cidrs.contains(r)).map(|r| r.to_string()))
+        .map(|cluster_cidr| node_cidrs(cluster_cidr).take(MAX_NODE_RANGES).find(is_free).map(|r| r.to_string()))
         .collect();
     let Some(free_cidrs) = free_cidrs else {
         plan.add_event(EventRecord {

@@ -25,6 +25,7 @@ mod support_bundle;
 mod token;
 mod uninstall;
 mod upgrade;
+mod wireguard;
 
 use anyhow::{Context, Result};
 use clap::CommandFactory;

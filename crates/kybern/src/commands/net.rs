@@ -11,6 +11,7 @@ use kybern_client::transport::Resource;
 use kybern_config::cli::NetCommand;
 use kybern_json::Value;
 use kybern_node_network::netcheck::OTHER_PLUGIN;
+use kybern_node_network::wireguard;
 use kybern_support::defaults;
 use kybern_support::kubeconfig::KubeconfigPaths;
 use std::net::{IpAddr, SocketAddr};
@@ -20,8 +21,12 @@ use std::net::{IpAddr, SocketAddr};
 /// # Errors
 /// Fails if a check fails, or if the cluster cannot be reached.
 pub fn run(command: NetCommand) -> Result<()> {
-    let NetCommand::Check { outside, kubeconfig } = command;
-    let lines = check_network(&kubeconfig, outside)?;
+    let lines = match command {
+        NetCommand::Check { outside, kubeconfig } => check_network(&kubeconfig, outside)?,
+        NetCommand::Wireguard { state, force, kubeconfig } => {
+            return super::wireguard::run(&kubeconfig, state.map(|state| state == "on"), force);
+        }
+    };
     for line in &lines {
         println!("{line}");
     }
@@ -71,6 +76,7 @@ struct CheckedNode {
     dns: (String, Vec<SocketAddr>),
     /// Problems that the agent found. Each states what failed, why, and how to fix it.
     problems: Vec<String>,
+    has_wireguard: bool,
 }
 
 /// One check, with its description and the query for the agent.
@@ -89,7 +95,7 @@ struct Check {
 type CheckResults = Result<Vec<Option<String>>, String>;
 
 /// Returns the name and the internal address of each node.
-fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
+pub(super) fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let address = |node: &Value| {
         let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
@@ -131,7 +137,7 @@ fn describe_api_endpoints(slices: &[Value]) -> String {
     if descriptions.is_empty() { format!("TCP port {port}") } else { descriptions.join(", ") }
 }
 
-fn netcheck_path(node: &str, verb: &str) -> String {
+pub(super) fn netcheck_path(node: &str, verb: &str) -> String {
     format!("/api/v1/nodes/{node}/proxy/netcheck/{verb}")
 }
 
@@ -149,7 +155,8 @@ async fn create_test_namespaces(api: &HttpTransport, nodes: &[(String, String)])
         let problems = response.as_ref().ok().and_then(|v| v["wrong"].as_array()).into_iter().flatten();
         let problems = problems.filter_map(|p| p.as_str().map(str::to_owned)).collect();
         let (addresses, dns) = (addresses.map_err(Clone::clone), dns.unwrap_or_default());
-        CheckedNode { node: node.clone(), address: address.clone(), addresses, dns, problems }
+        let has_wireguard = response.as_ref().is_ok_and(|v| v["wireguard"].as_bool() == Some(true));
+        CheckedNode { node: node.clone(), address: address.clone(), addresses, dns, problems, has_wireguard }
     }))
     .await
 }
@@ -283,6 +290,16 @@ fn pod_to_pod_remedy(from: &CheckedNode, to: &CheckedNode) -> String {
     if to.node == from.node {
         return "check whether a firewall on this node blocks the bridge kybern0".into();
     }
+    if from.has_wireguard != to.has_wireguard {
+        let node = if from.has_wireguard { &to.node } else { &from.node };
+        return format!("{node} does not use WireGuard; run `kybern net wireguard` to see why");
+    }
+    if from.has_wireguard {
+        let (port, from, to) = (wireguard::PORT, &from.node, &to.node);
+        return format!(
+            "open UDP port {port} (WireGuard) on {from} or {to}; behind NAT, also forward it and set --node-external-ip"
+        );
+    }
     let (from_address, to_address) = (&from.address, &to.address);
     format!("open UDP port 8472 (VXLAN) between {from_address} and {to_address}; with host-gw, allow the pod addresses")
 }
@@ -295,7 +312,14 @@ mod tests {
     fn checked_node(node: &str, addresses: Result<&[&str], &str>) -> CheckedNode {
         let addresses = addresses.map(|all| all.iter().map(|a| a.parse().unwrap()).collect()).map_err(str::to_owned);
         let dns = ("k.".into(), vec!["10.43.0.10:53".parse().unwrap()]);
-        CheckedNode { node: node.into(), address: format!("addr-{node}"), addresses, dns, problems: Vec::new() }
+        CheckedNode {
+            node: node.into(),
+            address: format!("addr-{node}"),
+            addresses,
+            dns,
+            problems: Vec::new(),
+            has_wireguard: false,
+        }
     }
 
     #[test]
@@ -337,6 +361,10 @@ mod tests {
         let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b; with host-gw, allow the pod addresses";
         let lines = format_report(&checked_nodes, &plans, all_results());
         assert_eq!(lines[1], format!("FAIL  a: cannot reach pods of b: TCP: no answer; {vxlan}"));
+        for (index, remedy) in [(0, "b does not use WireGuard"), (1, "open UDP port 51830 (WireGuard) on a or b")] {
+            checked_nodes[index].has_wireguard = true;
+            assert!(pod_to_pod_remedy(&checked_nodes[0], &checked_nodes[1]).starts_with(remedy));
+        }
     }
 
     #[test]

@@ -183,6 +183,7 @@ impl Agent {
             domain: self.config.cluster_domain.clone(),
             backend: self.networks.backend,
             data_dir: paths.pod_addresses(),
+            wireguard_dir: paths.data_dir().join("cni/wireguard"),
             pod_cidr_file: paths.data_dir().join("cni/pod-network"),
             plugin_dirs: paths.cni(),
             program,
@@ -196,7 +197,13 @@ impl Agent {
                 self.clock.clone(),
             ),
         };
-        Ok(NodeNetwork::start(config, informers, components.node_pods.clone(), cancel))
+        Ok(NodeNetwork::start(
+            config,
+            Arc::new(components.api.clone()),
+            informers,
+            components.node_pods.clone(),
+            cancel,
+        ))
     }
 
     /// Returns a receiver whose value is true while no link has the node's address. If a detected address is replaced,

@@ -57,6 +57,7 @@ fn nftables(text: &str) -> Table {
 /// Returns the traffic required by a node that also serves the API.
 fn server_traffic() -> RequiredTraffic {
     RequiredTraffic {
+        has_wireguard: false,
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),
         own_pod_cidrs: "10.42.1.0/24".parse().unwrap(),
         dns: vec![[10, 43, 0, 10].into()],

@@ -3,6 +3,7 @@
 use super::remedy::{AllowRule, remedy};
 use super::rules::{Packet, PacketPath, Table, UnsupportedCondition};
 use crate::cni::{BRIDGE, Backend, OVERLAY, OVERLAY_PORT};
+use crate::wireguard;
 use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily, address_at};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,8 @@ pub(crate) struct RequiredTraffic {
     /// The name of the network interface that has the node's address.
     pub(crate) link: String,
     pub(crate) backend: Backend,
+    /// True if WireGuard takes the place of the backend.
+    pub(crate) has_wireguard: bool,
     /// The API server's port, if this node runs one.
     pub(crate) api_port: Option<u16>,
     /// The other nodes' addresses.
@@ -137,8 +140,8 @@ impl RequiredTraffic {
     fn peer_packets(&self, peer: IpAddr) -> Vec<RequiredPacket<'_>> {
         let (node, link) = (self.address, self.link.as_str());
         let mut packets = Vec::new();
-        if self.backend == Backend::Vxlan {
-            let port = ("udp", OVERLAY_PORT);
+        if self.backend == Backend::Vxlan || self.has_wireguard {
+            let port = ("udp", if self.has_wireguard { wireguard::PORT } else { OVERLAY_PORT });
             let (inbound, outbound) = ((PacketPath::Input, link, ""), (PacketPath::Output, "", link));
             let [inbound, outbound] = [packet(inbound, (peer, node), port), packet(outbound, (node, peer), port)];
             packets.push(required_peer_packet("other nodes", "the pod network of this node", peer, inbound));
@@ -157,7 +160,13 @@ impl RequiredTraffic {
 
     /// Returns the name of the interface that leads to other nodes' pods.
     fn peer_link(&self) -> &str {
-        if self.backend == Backend::Vxlan { OVERLAY } else { &self.link }
+        if self.has_wireguard {
+            wireguard::DEVICE
+        } else if self.backend == Backend::Vxlan {
+            OVERLAY
+        } else {
+            &self.link
+        }
     }
 
     /// Returns an example address of a pod on another node, if there are other nodes.

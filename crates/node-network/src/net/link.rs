@@ -11,7 +11,8 @@ use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAt
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourState};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 use rtnetlink::{
-    Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder,
+    Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard,
+    RouteMessageBuilder,
 };
 use std::io;
 use std::net::IpAddr;
@@ -207,6 +208,16 @@ impl Links {
         ignore_errors(self.handle.link().add(message).execute().await, &[EEXIST])?;
         self.set_up(&config.name).await?;
         self.get(&config.name).await
+    }
+
+    /// Creates a WireGuard device, which is down.
+    pub(crate) async fn add_wireguard(&self, name: &str) -> io::Result<()> {
+        ignore_errors(self.handle.link().add(LinkWireguard::new(name).build()).execute().await, &[EEXIST])
+    }
+
+    /// Sets a link's MTU in bytes.
+    pub(crate) async fn set_mtu(&self, name: &str, mtu: u32) -> io::Result<()> {
+        self.change_link(name, |b| b.mtu(mtu)).await
     }
 
     /// Returns true if a VXLAN device with exactly these settings exists.

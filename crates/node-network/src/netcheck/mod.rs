@@ -9,7 +9,7 @@ use crate::cni::{self, Backend, ipam};
 use crate::firewall::{RequiredTraffic, api_port};
 use crate::net::link::Links;
 use crate::net::netns;
-use crate::node_address;
+use crate::{node_address, wireguard};
 use check::{NetworkCheck, Responder};
 use futures::{StreamExt, stream};
 use kybern_api::error::Status;
@@ -66,6 +66,8 @@ pub struct NetCheckConfig {
 pub struct NetCheck {
     config: NetCheckConfig,
     namespace: Mutex<Option<CheckNamespace>>,
+    /// The state of WireGuard, which the overlay keeps up to date.
+    pub(crate) wireguard: watch::Sender<wireguard::NodeStatus>,
 }
 
 #[derive(Debug)]
@@ -79,12 +81,12 @@ struct CheckNamespace {
 impl NetCheck {
     /// Creates the handler. The network namespace is not created until a `begin` request arrives.
     pub fn new(config: NetCheckConfig) -> Arc<Self> {
-        Arc::new(Self { config, namespace: Mutex::new(None) })
+        Arc::new(Self { config, namespace: Mutex::new(None), wireguard: watch::Sender::default() })
     }
 
     /// Handles a request under [`PATH`]. `begin?peer=ADDRESS&...`, which lists the other nodes' addresses, creates the
     /// namespace and inspects this node. `call?check=KIND,NAME,ADDRESS:PORT&...` runs checks. `end` removes the
-    /// namespace.
+    /// namespace. `wireguard` returns a [`wireguard::NodeStatus`].
     ///
     /// # Errors
     /// When the request is invalid, or the namespace cannot be created.
@@ -92,17 +94,29 @@ impl NetCheck {
         let NetCheckConfig { node, dns, domain, .. } = &self.config;
         let internal_error = |e: io::Error| Status::internal(format!("the node {node}: {e}"));
         match verb {
-            "begin" if !self.config.has_pod_network => Err(Status::bad_request(OTHER_PLUGIN)),
+            "begin" | "wireguard" if !self.config.has_pod_network => Err(Status::bad_request(OTHER_PLUGIN)),
             "begin" => {
                 let addresses = self.create_namespace().await.map_err(internal_error)?;
-                let problems = match self.required_traffic(peers(query)).await {
+                let mut problems = match self.required_traffic(peers(query)).await {
                     Ok(traffic) => host_checks::find_problems(&traffic).await,
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {
                         vec![node_address::describe_missing(self.config.address)]
                     }
                     Err(e) => vec![format!("cannot check the firewalls: {e}")],
                 };
-                Ok(json!({ "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": problems }))
+                let status = self.wireguard.borrow().clone();
+                problems.extend(status.problem.filter(|_| status.is_on));
+                Ok(json!({
+                    "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": problems,
+                    "wireguard": status.is_on,
+                }))
+            }
+            "wireguard" => {
+                let mut status = self.wireguard.borrow().clone();
+                if status.problem.is_none() && !status.is_on {
+                    status.problem = wireguard::find_implementation().await.err().map(|error| error.to_string());
+                }
+                Ok(json!(status))
             }
             "call" => {
                 let checks = parse_checks(query).ok_or_else(|| Status::bad_request("too many or invalid checks"))?;
@@ -115,7 +129,7 @@ impl NetCheck {
                 }
                 Ok(json!({}))
             }
-            _ => Err(Status::bad_request("the request must be begin, call or end")),
+            _ => Err(Status::bad_request("the request must be begin, call, end or wireguard")),
         }
     }
 
@@ -133,6 +147,7 @@ impl NetCheck {
             address: *address,
             link: Links::open()?.find_by_address(*address).await?.name,
             backend: *backend,
+            has_wireguard: self.wireguard.borrow().is_on,
             api_port: api_port(&servers.borrow(), *address),
             peers: peers.filter(|peer| peer != address).collect(),
         })

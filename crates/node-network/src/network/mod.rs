@@ -3,30 +3,29 @@
 
 mod dns;
 mod options;
+mod overlay;
 
 pub use options::NetworkOptions;
 
 use crate::ClusterConnection;
 use crate::announce::Announcer;
-use crate::cni::{self, Backend, NetConf, Overlay, PeerNode, PluginDirs, RuntimeConfig};
+use crate::cni::{self, Backend, PeerNode, PluginDirs};
 use crate::dns::Upstream;
 use crate::firewall;
-use crate::net::link::Links;
 use crate::netcheck::NetCheck;
 use crate::nft::NftTable;
 use crate::policy;
 use crate::proxy::{self, HealthCheckServers, Model, NetworkCidrs, Proxy, ProxyHealth};
-use crate::teardown;
+use crate::wireguard;
 use futures::future::select_all;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
-use kybern_api::net::{ClusterCidrs, IpFamily};
+use kybern_api::net::ClusterCidrs;
 use kybern_api::object::{EventType, Object};
 use kybern_client::informer::Informer;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::store::{Delta, NamespacedName};
-use kybern_client::transport::{Resource, Selection};
+use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_supervise as supervise;
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -64,6 +63,8 @@ pub struct NetworkConfig {
     pub data_dir: PathBuf,
     /// The file that stores the node's podCIDR, so that the node can start while the API is unreachable.
     pub pod_cidr_file: PathBuf,
+    /// The directory for the node's WireGuard key. It exists while WireGuard is on.
+    pub wireguard_dir: PathBuf,
     /// The directories in which the runtime looks for CNI plugins.
     pub plugin_dirs: PluginDirs,
     /// The path of this program, which is also the CNI plugin.
@@ -103,23 +104,27 @@ struct NetworkInformers {
 
 impl NetworkInformers {
     fn start(informers: &SharedInformerFactory, node_pods: Arc<Informer>) -> Self {
-        let (namespace, name) = CUSTOM_CONFIG_MAP;
-        let custom_dns_selection =
-            Selection { namespace: namespace.into(), fields: format!("metadata.name={name}"), ..Selection::default() };
         Self {
             services: informers.all(&Resource::new("", "v1", "services")),
             slices: informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices")),
             nodes: informers.all(&Resource::new("", "v1", "nodes")),
             node_pods,
-            custom_dns: informers.informer(&Resource::new("", "v1", "configmaps"), &custom_dns_selection),
+            custom_dns: config_map_informer(informers, CUSTOM_CONFIG_MAP),
         }
     }
+}
+
+fn config_map_informer(informers: &SharedInformerFactory, (namespace, name): (&str, &str)) -> Arc<Informer> {
+    let selection =
+        Selection { namespace: namespace.into(), fields: format!("metadata.name={name}"), ..Selection::default() };
+    informers.informer(&Resource::new("", "v1", "configmaps"), &selection)
 }
 
 impl NodeNetwork {
     /// Starts the tasks, with informers from `factory`. `node_pods` is the informer for the node's pods.
     pub fn start(
         config: NetworkConfig,
+        transport: Arc<dyn Transport>,
         factory: &SharedInformerFactory,
         node_pods: Arc<Informer>,
         cancel: &CancellationToken,
@@ -136,8 +141,14 @@ impl NodeNetwork {
             watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
         });
         if options.pod_network {
+            let settings = config_map_informer(factory, kybern_api::wireguard::CONFIG_MAP);
             tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
-                run_overlay(config, informers.nodes, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
+                let cluster = wireguard::Cluster {
+                    transport: transport.clone(),
+                    nodes: informers.nodes,
+                    settings: settings.clone(),
+                };
+                overlay::run(config, cluster, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
             });
         } else {
             tasks.spawn("other CNI plugin", move |(config, _, own_node)| {
@@ -261,85 +272,6 @@ async fn wait_for_own_node(own_node: &mut OwnNode) -> Option<PeerNode> {
     own_node.wait_for(Option::is_some).await.ok().and_then(|p| *p)
 }
 
-async fn run_overlay(
-    config: NetworkConfig,
-    nodes: Arc<Informer>,
-    mut own_node: OwnNode,
-    ready: watch::Sender<bool>,
-    pod_cidrs: watch::Sender<Option<ClusterCidrs>>,
-) {
-    loop {
-        let Some(this_node) = wait_for_own_node(&mut own_node).await else { return };
-        let overlay = loop {
-            match set_up_network(&config, this_node).await {
-                Ok(overlay) => break overlay,
-                Err(e) => tracing::error!("cannot set up the pod network: {e}; retrying"),
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        };
-        pod_cidrs.send_replace(Some(this_node.pod_cidrs));
-        ready.send_replace(true);
-        tracing::info!(pods = %this_node.pod_cidrs, "the pod network is up");
-        // The cleanup and the firewall check run concurrently with the route updates, so that the routes are not
-        // delayed.
-        let check = async {
-            if let Err(e) = config.check.remove_leftovers().await {
-                tracing::warn!("cannot clean up after an interrupted network check: {e}");
-            }
-            if let Err(e) = warn_about_firewalls(&config.check, &nodes).await {
-                tracing::warn!("cannot check the firewalls on this node: {e}");
-            }
-            std::future::pending::<Infallible>().await
-        };
-        tokio::select! {
-            result = sync_peers(&config.node, &nodes, overlay) => match result {
-                Ok(()) => return,
-                Err(e) => tracing::warn!("setting up the pod network again: {e}"),
-            },
-            Ok(()) = own_node.changed() => tracing::warn!("the node's pod network has changed"),
-            never = check => match never {},
-        }
-    }
-}
-
-/// Logs any required traffic that the node's firewalls block. `kybern net check` reports the same problems on demand.
-async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
-    let peers = nodes.list().into_iter().filter_map(|node| Some(PeerNode::from_node(&node.object)?.address));
-    let traffic = check.required_traffic(peers).await?;
-    let tables = firewall::list_tables().await?;
-    traffic.report_blocked(&tables).iter().for_each(|blocked| tracing::warn!("{blocked}"));
-    Ok(())
-}
-
-/// Maintains the routes to the other nodes' pods. Fails if the overlay's device is lost.
-async fn sync_peers(own_name: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
-    let mut deltas = nodes.subscribe();
-    let mut removed_stale_routes = false;
-    loop {
-        let delta = tokio::select! {
-            delta = deltas.recv() => delta,
-            () = nodes.wait_for_sync(), if !removed_stale_routes => {
-                let peers: Vec<PeerNode> = nodes.list().iter().filter_map(|i| PeerNode::from_node(&i.object)).collect();
-                if let Err(e) = overlay.remove_stale_routes(&peers).await {
-                    tracing::warn!("cannot remove the routes to deleted nodes: {e}");
-                }
-                removed_stale_routes = true;
-                continue;
-            }
-            () = overlay.wait_for_repair() => {
-                overlay.repair().await?;
-                continue;
-            }
-        };
-        let Some(delta) = delta else { return Ok(()) };
-        let Some(item) = delta.latest().filter(|i| i.object.metadata.name != own_name) else { continue };
-        let peer = delta.new.as_ref().and_then(|i| PeerNode::from_node(&i.object));
-        if let Err(e) = overlay.set_peer(&item.object.metadata.name, peer).await {
-            tracing::warn!(node = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
-        }
-    }
-}
-
 /// Enforces network policies once the pod network is up.
 async fn run_policies(
     config: NetworkConfig,
@@ -358,37 +290,6 @@ async fn run_policies(
             Ok(()) = own_node.changed() => {}
         }
     }
-}
-
-async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Result<Overlay> {
-    let underlay = Links::open()?.find_by_address(config.address).await?;
-    if config.options.policies {
-        policy::install_default_deny(this_node.pod_cidrs).await.map_err(io::Error::other)?;
-    } else {
-        teardown::remove_tables(&[policy::TABLE]).await?;
-    }
-    let overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
-    let conf = NetConf {
-        cni_version: "1.0.0".into(),
-        name: "kybern".into(),
-        plugin: "kybern".into(),
-        pod_cidr: this_node.pod_cidrs.primary,
-        pod_cidr6: this_node.pod_cidrs.secondary,
-        mtu: Overlay::pod_mtu(underlay.mtu, config.address, config.backend),
-        data_dir: config.data_dir.clone(),
-        runtime_config: RuntimeConfig::default(),
-    };
-    // The bridge needs its address before the first pod starts.
-    let links = Links::open()?;
-    cni::ensure_bridge(&links, &conf).await?;
-    // Add a route for the IPv6 Service CIDR. Packets to Services only reach the proxy's rules if there is a route for
-    // them, and a machine may have no IPv6 default route.
-    if let Some(service_cidr) = config.service_cidr.range(IpFamily::V6) {
-        let (gateway, onlink) = (None, false);
-        links.add_route(service_cidr, gateway, cni::BRIDGE, onlink).await?;
-    }
-    cni::install(&config.plugin_dirs, &config.program, &conf)?;
-    Ok(overlay)
 }
 
 /// An informer that feeds the proxy's model, and the `Model` method that applies its events.

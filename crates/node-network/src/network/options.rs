@@ -2,7 +2,7 @@
 
 use super::{NetworkConfig, OwnNode, RETRY_INTERVAL, wait_for_own_node};
 use crate::cni::{self, PluginDirs};
-use crate::{policy, proxy, teardown};
+use crate::{policy, proxy, teardown, wireguard};
 use kybern_api::net::ClusterCidrs;
 use std::io;
 use tokio::sync::watch;
@@ -60,6 +60,7 @@ async fn remove_built_in_network(config: &NetworkConfig) -> io::Result<()> {
     cni::unpublish_network(&config.plugin_dirs, config.options.shared_dirs.as_ref())?;
     // The links go first, so that no remaining pod is reachable without its network policies.
     teardown::remove_links().await?;
+    wireguard::remove(&config.wireguard_dir).await?;
     teardown::remove_tables(&[policy::TABLE]).await?;
     if !config.options.needs_proxy_table() {
         teardown::remove_tables(&[proxy::TABLE]).await?;

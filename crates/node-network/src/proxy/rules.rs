@@ -8,6 +8,7 @@
 use super::chains::{MASQUERADE_MARK, MapElement, PortRules};
 use super::model::ServicePort;
 use super::shared_rules::SharedRules;
+use crate::cni::overlay_source;
 use crate::net::nft_family::NftFamily;
 use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily};
@@ -65,6 +66,8 @@ pub fn accept_unknown_services(cidrs: &NetworkCidrs) -> String {
 /// packet: the overlay's UDP flows get no replies, so all their packets have the state `new`.
 ///
 /// `postrouting` does not masquerade on the loopback link, where the kernel would choose the DNS address as the source.
+/// On the overlay's devices it uses `snat`, because the kernel forgets a masqueraded connection if its device changes, as
+/// when WireGuard is turned on.
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let (pod_cidr, service_cidr) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
     let (nft_family, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
@@ -72,9 +75,15 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let not_dns_match: String = dns().map(|a| format!("{nft_family} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
     let skip_dns_rules: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
-    let own_cidr =
-        cidrs.own_pod_cidrs.and_then(|own_cidrs| own_cidrs.range(family)).filter(|own_cidr| is_private(*own_cidr));
-    let masquerade_outgoing = own_cidr.map_or_else(String::new, |own_cidr| {
+    let own_cidr = cidrs.own_pod_cidrs.and_then(|own_cidrs| own_cidrs.range(family));
+    let take_mark = format!(
+        "meta mark & {MASQUERADE_MARK:#x} == {MASQUERADE_MARK:#x} meta mark set meta mark & {:#x}",
+        !MASQUERADE_MARK
+    );
+    let overlay_snat = own_cidr.map(overlay_source).map_or_else(String::new, |source| {
+        format!("    oifname \"kybern.*\" {take_mark} snat to {source} fully-random\n")
+    });
+    let masquerade_outgoing = own_cidr.filter(|own_cidr| is_private(*own_cidr)).map_or_else(String::new, |own_cidr| {
         format!("    {nft_family} saddr {own_cidr} {nft_family} daddr != {pod_cidr} masquerade\n")
     });
     Some(format!(
@@ -101,7 +110,8 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 chain output {{ type nat hook output priority -100; jump services; }}\n\
          \x20 chain postrouting {{ type nat hook postrouting priority srcnat;\n\
          \x20   oifname \"lo\" return\n\
-         \x20   meta mark & {MASQUERADE_MARK:#x} == {MASQUERADE_MARK:#x} meta mark set meta mark & {clear:#x} masquerade fully-random\n\
+         {overlay_snat}\
+         \x20   {take_mark} masquerade fully-random\n\
          \x20   ct status dnat {nft_family} saddr . {nft_family} daddr @own-endpoints masquerade\n\
          {masquerade_outgoing}\
          \x20 }}\n\
@@ -125,7 +135,6 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20   iifname != \"lo\" {nft_family} saddr {loopback} drop\n\
          \x20 }}\n\
          }}\n",
-        clear = !MASQUERADE_MARK,
     ))
 }
 

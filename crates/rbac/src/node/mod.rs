@@ -12,6 +12,7 @@ use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::environment::Lister;
 use kybern_api::meta::selector::FieldSelector;
 use kybern_api::object::Object;
+use kybern_api::wireguard;
 use memchr::memmem;
 use parking_lot::RwLock;
 use smol_str::SmolStr;
@@ -143,7 +144,8 @@ impl NodeAuthorizer {
                     |kind| gateway::Requested { kind, namespace: &request.namespace, name, objects }.is_needed_by(node);
                 self.is_referenced_by_pod(node, kind, &request.namespace, name, objects)
                     || (kind == ReferencedKind::Secret && self.needs_secret(node, &request.namespace, name, objects))
-                    || (kind == ReferencedKind::ConfigMap && (request.namespace.as_str(), name) == CUSTOM_CONFIG_MAP)
+                    || (kind == ReferencedKind::ConfigMap
+                        && [CUSTOM_CONFIG_MAP, wireguard::CONFIG_MAP].contains(&(request.namespace.as_str(), name)))
                     || (kind == ReferencedKind::Secret && is_for_gateway("Secret"))
                     || (kind == ReferencedKind::ConfigMap && is_for_gateway("ConfigMap"))
             }

@@ -3,6 +3,8 @@
 use super::{NodeRequest, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
+use kybern_api::net::ClusterCidrs;
+use kybern_api::{tree, wireguard};
 use kybern_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -38,6 +40,7 @@ impl NodeRequest<'_> {
             Operation::Delete | Operation::Connect => return Ok(()),
         };
         self.check_labels(new, old)?;
+        self.check_pod_network(new, old)?;
         if self.req.operation == Operation::Create {
             return Ok(());
         }
@@ -52,6 +55,25 @@ impl NodeRequest<'_> {
         Ok(())
     }
 
+    /// Keeps a node from taking the WireGuard key or the pod addresses of another, which would divert its traffic.
+    fn check_pod_network(&self, new: &Value, old: &Value) -> Result<(), Status> {
+        let new_key = wireguard_key(new).filter(|key| Some(*key) != wireguard_key(old));
+        let new_ranges = Some(pod_ranges(new)).filter(|ranges| *ranges != pod_ranges(old)).unwrap_or_default();
+        if new_key.is_none() && new_ranges.is_empty() {
+            return Ok(());
+        }
+        for node in self.ctx.objects.list("", "nodes", None).iter().filter(|node| node.metadata.name != self.node) {
+            let (name, other) = (&node.metadata.name, node.tree().unwrap_or_default());
+            if new_key.is_some() && new_key == wireguard_key(&other) {
+                return self.deny(&format!("is not allowed to use the WireGuard key of node \"{name}\""));
+            }
+            if pod_ranges(&other).iter().any(|taken| new_ranges.iter().any(|range| range.overlaps(*taken))) {
+                return self.deny(&format!("is not allowed to use the pod addresses of node \"{name}\""));
+            }
+        }
+        Ok(())
+    }
+
     fn check_labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
         let forbidden_labels: Vec<&str> =
             changed_labels(new, old).into_iter().filter(|label| !may_set_label(label)).collect();
@@ -60,6 +82,15 @@ impl NodeRequest<'_> {
         }
         self.deny(&format!("is not allowed to modify labels: {}", forbidden_labels.join(", ")))
     }
+}
+
+fn wireguard_key(node: &Value) -> Option<&str> {
+    node["metadata"]["annotations"][wireguard::KEY_ANNOTATION].as_str()
+}
+
+fn pod_ranges(node: &Value) -> Vec<ClusterCidrs> {
+    let ranges = tree::list(node, "spec.podCIDRs").iter().chain([&node["spec"]["podCIDR"]]);
+    ranges.filter_map(|range| range.as_str()?.parse().ok()).collect()
 }
 
 /// Returns true if the field at `pointer` differs. An absent field, null and an empty list count as equal.

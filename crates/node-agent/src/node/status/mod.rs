@@ -287,7 +287,8 @@ impl NodeStatusUpdater {
         let mut new = old.clone();
         let ips = self.config.node_ips().into_iter().map(|ip| json!({ "type": "InternalIP", "address": ip }));
         let hostname = json!({ "type": "Hostname", "address": self.config.name });
-        new["addresses"] = ips.chain([hostname]).collect();
+        let external_ips = self.config.external_ips.iter().map(|ip| json!({ "type": "ExternalIP", "address": ip }));
+        new["addresses"] = ips.chain(external_ips).chain([hostname]).collect();
         let (capacity, allocatable) = self.resources(&old);
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
