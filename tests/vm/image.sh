@@ -17,7 +17,7 @@ bootstrap() {
 }
 
 bootstrap_native() {
-  bootstrap --variant=apt --include='apparmor crun nfs-kernel-server' --dpkgopt=force-unsafe-io \
+  bootstrap --variant=apt --include='apparmor criu crun nfs-kernel-server tcpdump' --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/locale/*'
   rm "$tree/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
   # These profiles are for desktop programs, and take long to compile.
