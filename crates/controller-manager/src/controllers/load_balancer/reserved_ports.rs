@@ -8,8 +8,9 @@ use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 
 /// Default ports that nodes and servers need: SSH, peer traffic between the members of the datastore, and the pod
-/// network (VXLAN).
-const RESERVED_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
+/// network (VXLAN and WireGuard).
+const RESERVED_PORTS: [(i32, &str); 4] =
+    [(22, "TCP"), (2380, "TCP"), (8472, "UDP"), (kybern_api::wireguard::PORT as i32, "UDP")];
 /// The Ingress proxy's ports on a node without a valid annotation. Agents of older releases do not set it.
 const DEFAULT_INGRESS_PORTS: [i32; 2] = [80, 443];
 /// The EndpointSlice with the addresses of the API servers.
