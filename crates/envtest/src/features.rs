@@ -4,40 +4,9 @@
 use crate::flags::Flags;
 use anyhow::{Result, bail};
 
-/// Feature gates whose features are always on.
-const ENABLED_GATES: &[&str] = &[
-    "CRDValidationRatcheting",
-    "ContainerRestartRules",
-    "CustomResourceFieldSelectors",
-    "DRAAdminAccess",
-    "DRAExtendedResource",
-    "DRAPrioritizedList",
-    "DynamicResourceAllocation",
-    "EnvFiles",
-    "ImageVolume",
-    "InPlacePodVerticalScaling",
-    "JobManagedBy",
-    "MaxUnavailableStatefulSet",
-    "MultiCIDRServiceAllocator",
-    "MutatingAdmissionPolicy",
-    "PodLevelResources",
-    "SidecarContainers",
-    "UserNamespacesSupport",
-    "ValidatingAdmissionPolicy",
-    "VolumeAttributesClass",
-    "WatchList",
-];
-
-/// Feature gates whose features are absent.
-const DISABLED_GATES: &[&str] =
-    &["ClusterTrustBundle", "CoordinatedLeaderElection", "PodCertificateRequest", "StorageVersionMigrator"];
-
 /// Reads both flags, and reports their unsupported entries.
 pub(crate) fn check(flags: &mut Flags) -> Result<()> {
-    check_switches(flags, "feature-gates", |gate, is_on| {
-        let gates = if is_on { ENABLED_GATES } else { DISABLED_GATES };
-        gates.contains(&gate)
-    })?;
+    check_switches(flags, "feature-gates", |gate, is_on| kybern_config::check_feature_gate(gate, is_on).is_ok())?;
     check_switches(flags, "runtime-config", |api, is_on| {
         // This asks for all versions that the server has, not for a particular one.
         if api == "api/all" && is_on {

@@ -10,7 +10,7 @@ mod table;
 mod tests;
 mod values;
 
-pub use switches::is_api_served;
+pub use switches::{check_feature_gate, is_api_served};
 pub use values::FIXED_ADMISSION_PLUGINS;
 
 use crate::file;

@@ -8,6 +8,8 @@ use kybern_api::feature_gates::{self, State};
 
 pub(super) const ALWAYS_ON: &str = "Kybern always has this feature on";
 pub(super) const LACKING: &str = "Kybern lacks this feature";
+/// Gates that Kubernetes has removed because their features are stable, and that many configurations still set.
+const REMOVED_GATES: [&str; 2] = ["SidecarContainers", "ValidatingAdmissionPolicy"];
 
 /// Checks that the switch with a name may have a value, or returns the reason why not.
 pub(super) type SwitchCheck = fn(&str, bool) -> Result<(), &'static str>;
@@ -25,9 +27,14 @@ pub(super) fn translate(translated: &mut TranslatedArgs, label: &str, list: &str
     }
 }
 
-pub(super) fn check_feature_gate(name: &str, is_on: bool) -> Result<(), &'static str> {
-    let gate = feature_gates::find(name).ok_or("this release of Kubernetes has no such feature gate")?;
-    match (gate.state, is_on) {
+/// Checks that a feature gate's value describes Kybern's behaviour.
+///
+/// # Errors
+/// Returns the reason if it does not, or if the gate is unknown.
+pub fn check_feature_gate(name: &str, is_on: bool) -> Result<(), &'static str> {
+    let state = feature_gates::find(name).map(|gate| gate.state).or(REMOVED_GATES.contains(&name).then_some(State::On));
+    let state = state.ok_or("this release of Kubernetes has no such feature gate")?;
+    match (state, is_on) {
         (State::On, false) => Err(ALWAYS_ON),
         (State::Missing, true) => Err(LACKING),
         _ => Ok(()),
