@@ -27,7 +27,7 @@ mod suggestion;
 mod unused;
 mod webhooks;
 
-pub use component_args::{FIXED_ADMISSION_PLUGINS, check_feature_gate, is_api_served};
+pub use component_args::{FIXED_ADMISSION_PLUGINS, check_feature_gate, is_api_served, keys_set_by_kubelet_args};
 pub use components::Component;
 pub use encryption::EncryptionProvider;
 pub use external::ExternalConfig;

@@ -70,8 +70,14 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             }
             // The disk is shared with the rest of the machine, so high disk usage must neither evict pods nor remove
             // images that were imported from archives.
-            add_flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
-            add_flag("image-gc-high-threshold", "100".into());
+            let thresholds = [
+                ("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%"),
+                ("image-gc-high-threshold", "100"),
+            ];
+            let overridden = kybern_config::keys_set_by_kubelet_args(&cluster.extra_args.node);
+            for (key, value) in thresholds.into_iter().filter(|(key, _)| !overridden.contains(key)) {
+                add_flag(key, value.into());
+            }
             add_flag("private-registry", cluster.host_dir(host).join(REGISTRIES_FILE).display().to_string());
             args.insert(0, "agent".into());
             args.extend_from_slice(&cluster.extra_args.node);

@@ -69,6 +69,13 @@ pub(crate) fn translate(component: &str, arguments: &[String]) -> TranslatedArgs
     translated
 }
 
+/// Returns the keys that the `--kubelet-arg` flags on a command line set.
+pub fn keys_set_by_kubelet_args(words: &[String]) -> Vec<&'static str> {
+    let attached = words.iter().filter_map(|word| word.strip_prefix("--kubelet-arg=")).map(str::to_owned);
+    let separate = words.windows(2).filter(|pair| pair[0] == "--kubelet-arg").map(|pair| pair[1].clone());
+    translate(table::KUBELET, &attached.chain(separate).collect::<Vec<_>>()).settings.into_keys().collect()
+}
+
 impl TranslatedArgs {
     /// Applies the rule for one flag or field.
     fn add(&mut self, label: String, rule: Option<Rule>, value: &str) {

@@ -132,3 +132,9 @@ fn a_server_says_where_the_agents_arguments_go() {
     let error = Cli::try_parse_from(["kybern", "server", "--kubelet-arg=max-pods=2"]).map(drop).unwrap_err();
     assert!(error.to_string().contains("configuration file"), "{error}");
 }
+
+#[test]
+fn kubelet_arguments_are_found_on_a_command_line() {
+    let words = ["--kubelet-arg=port=1", "--debug", "--kubelet-arg", "max-pods=2"].map(str::to_owned);
+    assert_eq!(keys_set_by_kubelet_args(&words), ["kubelet-port", "max-pods"]);
+}
