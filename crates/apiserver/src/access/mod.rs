@@ -13,6 +13,9 @@ use kybern_authn::{AuthOutcome, Authenticator, Credentials, is_health_path};
 use kybern_rbac::{Authorizer, Decision};
 use std::sync::Arc;
 
+/// The extra field of a service account that names the node to which its token is bound.
+pub(crate) const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
+
 /// Maximum number of external calls for one authentication or authorization decision: enough for one token issuer and
 /// every webhook.
 const MAX_EXTERNAL_CALLS: usize = kybern_rbac::config::MAX_WEBHOOKS + 2;

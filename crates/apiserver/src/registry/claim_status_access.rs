@@ -8,14 +8,12 @@
 
 use super::metadata;
 use super::writer::ObjectWriter;
+use crate::access::NODE_NAME_KEY;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::tree;
 use kybern_json::{Value, json};
 use std::collections::BTreeSet;
-
-/// The extra attribute with the node that a service account's token is bound to.
-const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// A permission that a change needs.
 struct Requirement {

@@ -4,13 +4,11 @@
 use super::{
     AUTHENTICATION_API_GROUP, Impersonation, add_implied_groups, impersonation_requests, parse_service_account,
 };
+use crate::access::NODE_NAME_KEY;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::meta::names;
 use kybern_rbac::MASTERS_GROUP;
 use std::sync::Arc;
-
-/// The extra field of a service account that names the node to which its token is bound.
-const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// The class of identity that a permission covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
