@@ -102,9 +102,23 @@ async fn grant_driver_access(server: &TestServer, account: &str, verb: &str) {
     }
 }
 
+/// Allows the user `scheduler` to allocate and reserve claims.
+async fn grant_scheduler_access(server: &TestServer) {
+    let resources = ["resourceclaims/status", "resourceclaims/binding"];
+    let rule = json!({"apiGroups": ["resource.k8s.io"], "resources": resources, "verbs": ["patch"]});
+    let role = json!({"metadata": {"name": "scheduler"}, "rules": [rule]});
+    let binding = json!({"metadata": {"name": "scheduler"}, "roleRef": {"kind": "ClusterRole", "name": "scheduler"},
+        "subjects": [{"kind": "User", "name": "scheduler"}]});
+    for (plural, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
+        let path = format!("/apis/rbac.authorization.k8s.io/v1/{plural}");
+        assert_eq!(server.call("POST", &path, &object).await.code, 201);
+    }
+}
+
 #[tokio::test]
 async fn each_part_of_a_claims_status_needs_its_own_permission() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
+    grant_scheduler_access(&server).await;
     grant_driver_access(&server, "plugin", "associated-node:patch").await;
     grant_driver_access(&server, "controller", "arbitrary-node:patch").await;
     assert_eq!(server.call("POST", CLAIMS, &claim("a", &json!({"count": 2}))).await.code, 201);
@@ -112,7 +126,7 @@ async fn each_part_of_a_claims_status_needs_its_own_permission() {
         extra: [("authentication.kubernetes.io/node-name".to_owned(), vec![node.to_owned()])].into(),
         ..UserInfo::service_account("drivers", name)
     };
-    let scheduler = UserInfo { name: "system:kube-scheduler".into(), ..UserInfo::default() };
+    let scheduler = UserInfo { name: "scheduler".into(), ..UserInfo::default() };
     let results = ["gpu.example.com", "nic.example.com"]
         .map(|driver| json!({"request": "r", "driver": driver, "pool": "n1", "device": "d0"}));
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]});
