@@ -75,7 +75,7 @@ cases:
     want:
       - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 3}}}
       - patch: horizontalpodautoscalers.autoscaling shop web /status
-        with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: TooManyReplicas, message: the desired replica count is more than the maximum replica count}]}}
+        with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: TooManyReplicas, message: the desired replica count is more than the maximum replica count}, {}]}}
       - {}
       - requeue: 15
   - name: one step scales up to at most twice the replicas or four
@@ -85,7 +85,7 @@ cases:
     want:
       - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 4}}}
       - patch: horizontalpodautoscalers.autoscaling shop web /status
-        with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: ScaleUpLimit, message: the desired replica count is increasing faster than the maximum scale rate}]}}
+        with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: ScaleUpLimit, message: the desired replica count is increasing faster than the maximum scale rate}, {}]}}
       - {}
       - requeue: 15
   - name: a target above the maximum is scaled down without metrics
@@ -188,7 +188,7 @@ cases:
               - {type: Pods, pods: {metric: {name: qps}, current: {averageValue: "3"}}}
               - {type: Object, object: {metric: {name: hits}, current: {value: "9"}}}
               - {type: External, external: {metric: {name: queue}, current: {averageValue: "5"}}}
-            conditions: [{}, {message: "the HPA was able to successfully calculate a replica count from external metric queue(nil)"}, {}]
+            conditions: [{}, {message: "the HPA was able to successfully calculate a replica count from external metric queue(nil)"}, {}, {}]
       - {}
       - requeue: 15
   - name: the reported average of an external metric is rounded up

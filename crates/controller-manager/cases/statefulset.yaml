@@ -248,6 +248,10 @@ cases:
     key: shop/web
     with: {StatefulSet web: {status: {currentReplicas: null, currentRevision: web-old}}}
     want: [{patch: statefulsets.apps shop web /status, with: {status: {currentRevision: web-new, currentReplicas: 3}}}]
+  - name: with OnDelete, an update finishes too
+    key: shop/web
+    with: {StatefulSet web: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: null}}, status: {currentReplicas: null, currentRevision: web-old}}}
+    want: [{patch: statefulsets.apps shop web /status, with: {status: {currentRevision: web-new}}}]
   - name: the next pod waits for minReadySeconds, and the set is requeued
     key: shop/web
     at: 5

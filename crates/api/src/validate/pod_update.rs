@@ -260,9 +260,6 @@ pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
 /// Validates a change to the pod-level resources. They may also be added to a pod that has none.
 fn validate_pod_level_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (resources, old_resources) = (new.field("resources"), old.field("resources"));
-    if old_resources.is_present() && !resources.is_present() {
-        return resources.forbidden("pod-level resources cannot be removed", out);
-    }
     validate_resources_not_removed(&resources, &old_resources, "pod-level resource", out);
     let immutable_part =
         |resources: &Field<'_, '_>| without_resizable_resources(&json!({ "resources": resources.value }));

@@ -405,12 +405,11 @@ cases:
 - name: a resize adds pod-level resources
   subresource: resize
   update: [[/spec/resources, {limits: {cpu: 2}}]]
-- name: a resize does not remove pod-level resources
-  since: "1.36"
+- name: a resize may omit the pod-level resources, which are then kept
+  since: "1.37"
   subresource: resize
   set: [[/spec/resources, {limits: {cpu: 2}}]]
   update: [[/spec/resources, null]]
-  expect: ["spec.resources: Forbidden: pod-level resources cannot be removed"]
 - name: a resize does not change pod-level huge pages
   since: "1.36"
   subresource: resize

@@ -18,12 +18,13 @@
   - subresource: resize
     json: [{op: replace, path: /spec/containers/0/name, value: b}]
     error: containers may not be renamed or reordered on resize
-- name: an autoscaler has no generation
+- name: an autoscaler has a generation
+  since: "1.37"
   apiVersion: autoscaling/v2
   kind: HorizontalPodAutoscaler
   steps:
   - create: {spec: {maxReplicas: 2, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}}}
-    absent: [/metadata/generation]
+    values: {/metadata/generation: 1}
 - name: a template keeps a negative grace period
   kind: PodTemplate
   steps:

@@ -141,5 +141,5 @@ async fn a_pod_that_was_stored_without_its_pod_level_hugepage_limit_can_be_updat
     pod["spec"]["containers"][0]["image"] = "example.org/web:2".into();
     let response = server.call("PUT", &path, &pod).await;
     assert_eq!(response.code, 200, "{}", response.text());
-    assert_eq!(response.json()["spec"]["resources"]["limits"], json!({"cpu": "1", "hugepages-2Mi": "4Mi"}));
+    assert_eq!(response.json()["spec"]["resources"], resources);
 }
