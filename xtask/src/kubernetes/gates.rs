@@ -21,14 +21,24 @@ struct Stage {
     version: String,
 }
 
+impl Gate {
+    /// Returns the stage that applies in a release. If the release has two, the second one needs a higher minimum
+    /// compatibility version than the default, and so applies only from the next release on.
+    fn stage_in(&self, minor: u32) -> Option<&Stage> {
+        let stages =
+            || self.versioned_specs.iter().filter_map(|stage| Some((parse_minor(&stage.version).ok()?, stage)));
+        let current = stages().find(|(since, _)| *since == minor);
+        current.or_else(|| stages().rfind(|(since, _)| *since < minor)).map(|(_, stage)| stage)
+    }
+}
+
 /// Returns the table for the release `minor`. A gate keeps its state, unless it is new or its default has changed.
 pub(super) fn update(old_table: &str, gate_list: &str, minor: u32) -> Result<String> {
     let mut gates: Vec<Gate> = serde_saphyr::from_str(gate_list).context("parsing the list of feature gates")?;
     gates.sort_by(|a, b| a.name.cmp(&b.name));
     let mut lines: Vec<String> = old_table.lines().filter(|line| line.starts_with('#')).map(str::to_owned).collect();
     for gate in gates {
-        let is_released = |stage: &&Stage| parse_minor(&stage.version).is_ok_and(|since| since <= minor);
-        let Some(stage) = gate.versioned_specs.iter().rfind(is_released) else { continue };
+        let Some(stage) = gate.stage_in(minor) else { continue };
         let prefix = format!("{} default={} ", gate.name, stage.default);
         let state = old_table.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or(UNDECIDED);
         lines.push(format!("{prefix}{state}"));
@@ -58,7 +68,7 @@ mod tests {
         let list = r#"
 - {name: Same, versionedSpecs: [{default: true, version: "1.9"}, {default: false, version: "1.39"}]}
 - {name: Promoted, versionedSpecs: [{default: false, version: "1.37"}, {default: true, version: "1.38"}]}
-- {name: New, versionedSpecs: [{default: false, version: "1.38", preRelease: Alpha}]}
+- {name: New, versionedSpecs: [{default: false, version: "1.38", preRelease: Beta}, {default: true, version: "1.38"}]}
 "#;
         let table = update(old, list, 38).unwrap();
         let expected =
