@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::error::Status;
+use kybern_api::ingress::gateway::SERVICE_LABEL;
 use kybern_api::object::{Object, ObjectMeta, shared_list};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
 use kybern_json::{Map, Value, json};
@@ -18,8 +19,9 @@ use std::sync::Arc;
 
 /// The prefix of the labels that tell service proxies to ignore an object.
 const PROXY_LABEL_PREFIX: &str = "service.kubernetes.io/";
-/// The only annotation of a Service that the node reads.
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+/// The annotations and labels that the service proxy reads from a Service's JSON.
+const USED_METADATA_KEYS: [&str; 3] = [SOURCE_RANGES_ANNOTATION, "kybern.io/load-balancer-ips", SERVICE_LABEL.0];
 /// The fields of a Service's spec that the node does not read.
 const UNUSED_SPEC_FIELDS: [&str; 3] = ["selector", "ipFamilies", "ipFamilyPolicy"];
 /// The default values in a Service's spec. Every reader treats a missing field as its default.
@@ -108,12 +110,14 @@ fn trim_metadata(metadata: &ObjectMeta) -> ObjectMeta {
 }
 
 fn trim_service(service: &mut Document) {
-    let source_ranges = service.metadata.get("annotations").and_then(|all| all.get(SOURCE_RANGES_ANNOTATION)).cloned();
-    // The pods' environment variables take the name and the namespace from the JSON.
-    service.metadata.retain(|field, _| matches!(field.as_str(), "name" | "namespace"));
-    if let Some(ranges) = source_ranges {
-        service.metadata.set("annotations", json!({SOURCE_RANGES_ANNOTATION: ranges}));
-    }
+    service.metadata.retain(|field, value| match (field.as_str(), value.as_object_mut()) {
+        ("annotations" | "labels", Some(entries)) => {
+            entries.retain(|key, _| USED_METADATA_KEYS.contains(&key.as_str()));
+            !entries.is_empty()
+        }
+        // The pods' environment variables take the name and the namespace from the JSON.
+        (field, _) => matches!(field, "name" | "namespace"),
+    });
     if service.fields.get("status") == Some(&json!({"loadBalancer": {}})) {
         service.fields.remove("status");
     }
@@ -169,7 +173,8 @@ mod tests {
     #[test]
     fn a_load_balancer_keeps_its_settings_and_status() {
         let service = json!({
-            "metadata": {"name": "web", "namespace": "d", "annotations": {SOURCE_RANGES_ANNOTATION: "10.0.0.0/8"}},
+            "metadata": {"name": "web", "namespace": "d", "labels": {"service.kubernetes.io/service-proxy-name": "x"},
+                "annotations": {SOURCE_RANGES_ANNOTATION: "10.0.0.0/8", "kybern.io/load-balancer-ips": "192.0.2.1"}},
             "spec": {"type": "LoadBalancer", "internalTrafficPolicy": "Local", "sessionAffinity": "ClientIP",
                 "ports": [{"name": "http", "port": 80, "nodePort": 30080, "appProtocol": "kubernetes.io/h2c"}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});

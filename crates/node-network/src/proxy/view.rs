@@ -1,4 +1,4 @@
-//! The fields of Services and pods that the proxy reads.
+//! The fields of Services and pods that the proxy reads. The agent's trimming transport must keep them.
 
 use kybern_api::ingress::gateway::SERVICE_LABEL;
 use kybern_api::load_balancer::{PORTS_CONDITION, lists_port};
