@@ -290,7 +290,8 @@ impl Table {
 
     /// Returns true if no Ingress has a route.
     pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default_target.is_none()
+        let has_default = self.default_target.is_some() || self.catch_all.default_target.is_some();
+        self.hosts.is_empty() && self.catch_all.routes.is_empty() && !has_default
     }
 }
 
