@@ -167,12 +167,14 @@ check_cluster() {
 
 # If a host's directory has a file `kybern` that is newer than the dev cluster's own binary, the host runs that file.
 install_old_program() {
+  # The oldest agents do not support this flag.
+  local unsupported=kubelet-root-dir
+  if [[ $("$old" agent --help) == *"$unsupported"* ]]; then unsupported=none; fi
   cat >"$cluster_dir/$1/kybern" <<SCRIPT
 #!/usr/bin/env bash
 arguments=()
 while [ \$# -gt 0 ]; do
-  # Older agents do not support this flag.
-  if [ "\$1" = --kubelet-root-dir ]; then shift; else arguments+=("\$1"); fi
+  if [ "\$1" = "--$unsupported" ]; then shift; else arguments+=("\$1"); fi
   shift
 done
 exec $(printf %q "$old") "\${arguments[@]}"
