@@ -107,7 +107,7 @@ fn obstacle_to_hashing(secret: &Value, agreed_level: u32) -> Option<&'static str
     // `true` in base64.
     const TRUE: &str = "dHJ1ZQ==";
     if agreed_level < level::HASHED_SERVER_TOKENS {
-        Some("older servers could not verify its hash; finish the upgrade with `kybern upgrade`")
+        Some("older servers could not verify its hash; finish the upgrade with `kybern upgrade --finalize`")
     } else if secret["immutable"] == true {
         Some("its Secret is immutable; replace the token")
     } else if secret["data"]["usage-bootstrap-signing"] == TRUE {
