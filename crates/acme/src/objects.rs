@@ -52,10 +52,14 @@ pub(crate) async fn set_key(
     value: Option<&str>,
 ) -> Result<(), Status> {
     let path = ObjectPath { resource: &core_resource("configmaps"), namespace, name, subresource: "" };
-    let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-    match writer.create(ObjectPath { name: "", ..path }, &object).await {
-        Err(status) if status.reason != Reason::AlreadyExists => return Err(status),
-        _ => object["data"][key] = json!(value),
+    let patch = json!({"data": {key: value}});
+    match writer.patch(path, MERGE_PATCH, &patch).await {
+        Err(status) if status.reason == Reason::NotFound => {}
+        result => return result.map(drop),
     }
-    writer.patch(path, MERGE_PATCH, &object).await.map(drop)
+    let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    match writer.create(ObjectPath { name: "", ..path }, &empty).await {
+        Err(status) if status.reason != Reason::AlreadyExists => Err(status),
+        _ => writer.patch(path, MERGE_PATCH, &patch).await.map(drop),
+    }
 }
