@@ -17,6 +17,9 @@ provide MOTO_SERVER program_in moto_server python_programs moto 'moto[server]==5
 # For clients.rs and rolling.rs.
 mapfile -t requirements <tests/clients/python/requirements.txt
 provide KYBERN_PYTHON program_in python python_programs python-client "${requirements[@]}"
+# For network_modes.rs.
+provide_package tcpdump command -v tcpdump
+provide_package wireguard-go command -v wireguard-go
 # For helm.rs.
 provide HELM3 program_in helm3 tests/clients/helm.sh
 provide HELM4 program_in helm4 tests/clients/helm.sh

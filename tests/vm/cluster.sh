@@ -142,6 +142,12 @@ install_containerd_2() {
   wait_for expect 'containerd://2.*' field node/guest-1 '{.status.nodeInfo.containerRuntimeVersion}'
 }
 
+remove_second_guest() {
+  cut_power 2
+  rm "$state/2/disk.qcow2"
+  kube delete node guest-2
+}
+
 delete_workloads() {
   kube delete deployments,pods,services,configmaps,persistentvolumeclaims,runtimeclasses --selector app
 }

@@ -25,40 +25,7 @@ unset {HTTP,HTTPS,ALL,NO}_PROXY {http,https,all,no}_proxy KUBECONFIG SUDO_UID SU
 export HOME=$scratch SSL_CERT_FILE=$scratch/ca.pem CURL_CA_BUNDLE=$scratch/ca.pem
 
 outside() { nsenter --net=/run/netns/outside "$@"; }
-kubectl() { command "$KUBECTL" --request-timeout 60s "$@"; }
-curl() { command curl --silent --show-error --fail --max-time 10 "$@"; }
-
-# Repeats a command until it succeeds: COMMAND...
-eventually() {
-  local deadline=$((SECONDS + 120))
-  until "$@" >"$scratch/attempt" 2>&1; do
-    [ $SECONDS -lt $deadline ] || die "timed out: $*: $(cat "$scratch/attempt")"
-    sleep 0.2
-  done
-}
-
-# Succeeds if a command succeeds and its output contains a text: TEXT COMMAND...
-prints() {
-  local output
-  if output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]]; then return; fi
-  echo "expected \"$1\" from ${*:2}: $output" >&2
-  return 1
-}
-
-# Succeeds if a command fails: COMMAND...
-fails() { if "$@"; then echo "expected a failure: $*" >&2 && return 1; fi; }
-
-# Creates a cluster and points kubectl to it: NAME FLAG...
-create() {
-  export KUBECONFIG=/var/lib/kybern/dev/$1/kubeconfig
-  "$KYBERN" dev create --name "$@"
-}
-
-# Starts a pod and waits until it is ready: NAME IMAGE FLAG...
-run_pod() {
-  eventually kubectl run "$1" --image "${@:2}"
-  kubectl wait --for condition=Ready --timeout 120s "pod/$1"
-}
+. tests/e2e/functions.sh
 
 # Fetches a page from within a pod: POD HOST
 fetch() { kubectl exec "$1" -- timeout 5 wget -qO- "http://$2/"; }

@@ -6,6 +6,4 @@ set_up_second_guest
 on 2 dpkg --purge kybern
 expect '' on 2 'find /etc /run /opt /usr/lib/cni /var/lib /sys/fs/cgroup -maxdepth 3 -name "*kybern*"'
 expect '' on 2 'systemctl list-units --no-legend "kybern*"; nft list tables'
-cut_power 2
-rm "$state/2/disk.qcow2"
-kube delete node guest-2
+remove_second_guest

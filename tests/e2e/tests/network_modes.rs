@@ -1,0 +1,20 @@
+//! Tests network settings that need a dev cluster of their own. Needs root.
+
+use kybern_e2e::require_env;
+use std::process::Command;
+
+fn run_script(name: &str) {
+    let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
+    let output = Command::new(format!("{}/network/{name}", env!("CARGO_MANIFEST_DIR"))).output().expect("the script");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
+#[test]
+fn pods_services_dns_ingress_and_policies_work_without_ipv4() {
+    run_script("ipv6-only.sh");
+}
+
+#[test]
+fn wireguard_hides_pod_traffic_and_connections_survive_the_switch() {
+    run_script("wireguard.sh");
+}
