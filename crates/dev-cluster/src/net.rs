@@ -76,6 +76,8 @@ pub fn remove_host(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
     // Delete the link explicitly: the kernel removes the links of a deleted namespace only after a delay.
     in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.delete(&port).await })?;
+    // wireguard-go would outlive the namespace. This fails if the host is powered off already.
+    let _ = in_netns(&cluster.netns(host), kybern_node_network::wireguard::remove_device);
     Ok(netns::delete(&cluster.netns(host))?)
 }
 

@@ -89,12 +89,21 @@ pub(crate) async fn report_off(config: &NetworkConfig, cluster: &Cluster) -> Inf
     std::future::pending().await
 }
 
-/// Removes the device, the rules and the directory with the key.
-pub(crate) async fn remove(dir: &Path) -> io::Result<()> {
+/// Removes the device in the calling thread's network namespace, which also ends wireguard-go.
+///
+/// # Errors
+/// On a netlink failure.
+pub async fn remove_device() -> io::Result<()> {
     let links = Links::open()?;
     if let Some(link) = device::find(&links).await? {
         links.delete(&link.name).await?;
     }
+    Ok(())
+}
+
+/// Removes the device, the rules and the directory with the key.
+pub(crate) async fn remove(dir: &Path) -> io::Result<()> {
+    remove_device().await?;
     teardown::remove_tables(&[TABLE]).await?;
     match std::fs::remove_dir_all(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
