@@ -132,8 +132,10 @@ impl Links {
     /// # Errors
     /// Returns `NotFound` if no link has it, or a netlink failure.
     pub async fn find_by_address(&self, address: IpAddr) -> io::Result<Link> {
-        let mut addresses = self.handle.address().get().set_address_filter(address).execute();
-        let Some(message) = addresses.try_next().await.map_err(to_io_error)? else {
+        let addresses = self.handle.address().get().set_address_filter(address).execute();
+        // The connection logs a warning if a part of the reply stays unread.
+        let addresses: Vec<_> = addresses.try_collect().await.map_err(to_io_error)?;
+        let Some(message) = addresses.first() else {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no link has the address {address}")));
         };
         let mut links = self.handle.link().get().match_index(message.header.index).execute();
