@@ -7,7 +7,7 @@ use crate::ingress::{self, NGINX_PREFIX, Settings};
 use crate::kind::KindDef;
 use crate::load_balancer::{NODE_CLASS, POOL_CLASS};
 use crate::meta::selector::Selector;
-use crate::tree;
+use crate::{tree, wireguard};
 use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,9 +51,13 @@ const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
     ("wireguard-public-key", ANNOTATIONS, NODE, UNCHECKED),
 ];
 
-/// Returns the warnings for the metadata of an object and of its pod template.
+/// Returns the warnings for the metadata of an object and of its pod template, and for the WireGuard setting.
 pub(super) fn warnings(def: &KindDef, obj: &Value) -> Vec<String> {
     let mut messages = key_warnings((&def.group, &def.kind), obj);
+    let name = || (tree::text(obj, "metadata.namespace"), tree::text(obj, "metadata.name"));
+    if def.group.is_empty() && def.plural == "configmaps" && name() == wireguard::CONFIG_MAP {
+        messages.extend(wireguard::warnings(obj));
+    }
     if let Some((pointer, template)) = def.pod_template.and_then(|pointer| Some((pointer, obj.pointer(pointer)?))) {
         let path = || pointer.trim_start_matches('/').replace('/', ".");
         messages.extend(key_warnings(POD, template).iter().map(|text| format!("{}.{text}", path())));

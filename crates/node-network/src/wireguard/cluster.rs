@@ -3,7 +3,7 @@
 use super::REPAIR_INTERVAL;
 use super::key::PublicKey;
 use super::peers::Node;
-use kybern_api::wireguard::{CONFIG_MAP, KEY_ANNOTATION, SETTING};
+use kybern_api::wireguard::{self, CONFIG_MAP, KEY_ANNOTATION};
 use kybern_client::informer::Informer;
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::{MERGE_PATCH, Target, Transport, Write};
@@ -33,10 +33,10 @@ impl Cluster {
     fn setting(&self) -> bool {
         let Some(config_map) = self.settings.list().pop() else { return false };
         let Ok(config_map) = config_map.object.tree() else { return true };
-        config_map["data"][SETTING].as_str().unwrap_or("false").trim().parse::<bool>().unwrap_or_else(|_| {
-            tracing::warn!(config_map = CONFIG_MAP.1, "`{SETTING}` must be true or false; using true");
-            true
-        })
+        for warning in wireguard::warnings(&config_map) {
+            tracing::warn!(config_map = CONFIG_MAP.1, "{warning}");
+        }
+        wireguard::is_on(&config_map)
     }
 
     /// Waits until the setting is known to differ from `is_on`.
