@@ -13,7 +13,7 @@ objects:
   - apiVersion: resource.k8s.io/v1
     kind: ResourceSlice
     metadata: {name: s}
-    spec: {driver: d.io, pool: {name: n1, generation: 1}, devices: [{name: d0}, {name: d1}]}
+    spec: {driver: d.io, nodeName: n1, pool: {name: n1, generation: 1}, devices: [{name: d0}, {name: d1}]}
   - apiVersion: resource.k8s.io/v1
     kind: DeviceTaintRule
     metadata: {name: repair, uid: rule-uid, generation: 2}
@@ -62,6 +62,17 @@ cases:
     with: *tainted-slice
     objects: [{apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: {name: new}, spec: {driver: d.io, pool: {name: n1, generation: 2}, devices: [{name: d0}]}}]
     want: []
+  - name: another node's slice cannot add a taint
+    key: pod ml/p
+    without: [DeviceTaintRule repair]
+    objects: [{apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: {name: new}, spec: {driver: d.io, nodeName: n2, pool: {name: n1, generation: 2}, devices: [{name: d0, taints: [{key: hot, effect: NoExecute}]}]}}]
+    want: []
+  - name: another node's slice cannot hide a taint
+    key: pod ml/p
+    without: [DeviceTaintRule repair]
+    with: *tainted-slice
+    objects: [{apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: {name: new}, spec: {driver: d.io, nodeName: n2, pool: {name: n1, generation: 2}, devices: [{name: d0}]}}]
+    want: *evicted
   - name: a pod without a node
     key: pod ml/p
     with: {Pod p: {spec: {nodeName: null}}}

@@ -78,6 +78,8 @@ pub(super) struct SliceExtract {
     pub(super) driver: SmolStr,
     pub(super) pool: SmolStr,
     generation: i64,
+    /// The node that has the devices, if they all belong to one.
+    node: Option<SmolStr>,
     /// The name and the taints of each device.
     pub(super) devices: Vec<(SmolStr, Vec<DeviceTaint>)>,
 }
@@ -88,10 +90,12 @@ impl SliceExtract {
     }
 }
 
-/// Returns the slices of a pool's newest generation.
-pub(super) fn current_slices<'a>(view: &'a View, pool_key: &str) -> Vec<&'a SliceExtract> {
+/// Returns the slices of a pool's newest generation. If `node` is given, the slices of other nodes are ignored: their
+/// drivers can name any pool, and must neither cause nor prevent evictions on this node.
+pub(super) fn current_slices<'a>(view: &'a View, pool_key: &str, node: Option<&SmolStr>) -> Vec<&'a SliceExtract> {
     let items = view.of::<ResourceSlice>().lookup(SLICES_BY_POOL, None, pool_key);
     let mut slices: Vec<_> = items.filter_map(Item::extract::<SliceExtract>).collect();
+    slices.retain(|slice| slice.node.as_ref().zip(node).is_none_or(|(owner, node)| owner == node));
     let newest_generation = slices.iter().map(|slice| slice.generation).max();
     slices.retain(|slice| Some(slice.generation) == newest_generation);
     slices
@@ -124,6 +128,7 @@ pub(crate) fn slice(object: &Object) -> Extract {
         driver: spec.driver.into(),
         pool: spec.pool.name.into(),
         generation: spec.pool.generation,
+        node: spec.node_name.map(SmolStr::from),
         devices: devices.map(|device| (device.name.into(), device.taints.unwrap_or_default())).collect(),
     })
 }

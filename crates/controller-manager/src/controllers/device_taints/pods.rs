@@ -25,8 +25,9 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let mut plan = Plan::none();
     let pod = context.view.get::<Pod>(&key.namespace, &key.name);
     let Some(pod) = pod.filter(|pod| is_evictable(pod)) else { return Ok(plan) };
+    let node = pod.extract::<PodExtract>().map(|pod| &pod.node);
     let devices = claims_of(context.view, pod).into_iter().flat_map(|claim| &claim.devices);
-    match devices.filter_map(|device| eviction_time(context, device)).min() {
+    match devices.filter_map(|device| eviction_time(context, device, node)).min() {
         Some(time) if time <= context.now => {
             let (reason, message) =
                 ("DeletionByDeviceTaintManager", "Device Taint manager: deleting due to NoExecute taint");
@@ -62,9 +63,9 @@ pub(super) fn claims_of<'a>(view: &'a View, pod: &Item) -> Vec<&'a ClaimExtract>
     claims.filter(|claim| claim.pods.iter().any(|(_, uid)| *uid == metadata.uid)).collect()
 }
 
-/// Returns the earliest time at which a taint from the device's slice or from a rule evicts its pods.
-fn eviction_time(context: &PlanContext<'_>, device: &AllocatedDevice) -> Option<Timestamp> {
-    let published = current_slices(context.view, &device.pool_key()).into_iter().flat_map(|slice| &slice.devices);
+/// Returns the earliest time at which a taint from the device's slice or from a rule evicts its pods on `node`.
+fn eviction_time(context: &PlanContext<'_>, device: &AllocatedDevice, node: Option<&SmolStr>) -> Option<Timestamp> {
+    let published = current_slices(context.view, &device.pool_key(), node).into_iter().flat_map(|slice| &slice.devices);
     let own_taints = published.filter(|(name, _)| *name == device.name).flat_map(|(_, taints)| taints);
     let rules = evicting_rules(context.view).filter(|(_, rule)| device.is_selected_by(rule));
     let taints = own_taints.filter(|taint| taint.effect == NO_EXECUTE).chain(rules.map(|(_, rule)| &rule.taint));

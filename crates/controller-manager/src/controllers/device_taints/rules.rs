@@ -147,7 +147,7 @@ fn preview_message(view: &View, rule: &DeviceTaintRuleSpec, pod_count: usize, na
     let count_selected = |slice: &SliceExtract| {
         slice.devices.iter().filter(|(name, _)| rule_selects(rule, &slice.driver, &slice.pool, name)).count()
     };
-    let published = pools.iter().flat_map(|pool| current_slices(view, pool)).map(count_selected).sum();
+    let published = pools.iter().flat_map(|pool| current_slices(view, pool, None)).map(count_selected).sum();
     let allocated = claims(view).flat_map(|claim| &claim.devices).filter(|device| device.is_selected_by(rule)).count();
     format!(
         "{} selected. {} selected. {} would be evicted in {namespaces} if the effect was NoExecute. This information \
