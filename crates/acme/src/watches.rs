@@ -56,6 +56,21 @@ enum Scope {
     All,
 }
 
+/// The definition of an informer.
+struct Source {
+    resource: Resource,
+    scope: Scope,
+    extract: Option<ExtractFn>,
+    /// Returns true for a change that may lead to another plan.
+    is_relevant: fn(&Delta) -> bool,
+}
+
+impl Source {
+    fn all(resource: Resource) -> Self {
+        Self { resource, scope: Scope::All, extract: None, is_relevant: |_| true }
+    }
+}
+
 struct Watch {
     informer: Arc<Informer>,
     is_used: bool,
@@ -84,18 +99,24 @@ impl Watches {
                 self.add_annotated(&mut snapshot, kind.resource(), kind.name).await;
             }
         }
-        let mut wanted = vec![(core_resource("configmaps"), Scope::Namespace(NAMESPACE))];
-        if !snapshot.annotated.is_empty() {
-            wanted = ["configmaps", "namespaces", "services"].map(|plural| (core_resource(plural), Scope::All)).into();
-            wanted.extend(gateway_kinds.iter().map(|kind| (kind.resource(), Scope::All)));
+        let has_parents = !snapshot.annotated.is_empty();
+        let scope = if has_parents { Scope::All } else { Scope::Namespace(NAMESPACE) };
+        let core = |plural: &str| Source::all(core_resource(plural));
+        let mut wanted = vec![Source { scope, is_relevant: is_relevant_config_map, ..core("configmaps") }];
+        if has_parents {
+            wanted.extend([core("namespaces"), Source { is_relevant: is_relevant_service, ..core("services") }]);
+            for &kind in gateway_kinds {
+                let extract = Some(kind.extract_fn());
+                wanted.push(Source { extract, is_relevant: affects_routing, ..Source::all(kind.resource()) });
+            }
         }
         self.add_annotated(&mut snapshot, networking("ingresses"), "Ingress").await;
         if !snapshot.annotated.is_empty() {
-            wanted.extend([(core_resource("secrets"), Scope::All), (networking("ingressclasses"), Scope::All)]);
+            wanted.push(Source { extract: Some(Arc::new(parse_secret)), ..core("secrets") });
+            wanted.push(Source::all(networking("ingressclasses")));
         }
-        for (resource, scope) in wanted {
-            let store = self.store(&resource, scope).await;
-            snapshot.stores.insert(resource.plural, store);
+        for source in wanted {
+            snapshot.stores.insert(source.resource.plural.clone(), self.store(source).await);
         }
         self.running.retain(|_, watch| std::mem::take(&mut watch.is_used));
         snapshot.annotated.sort_by_key(|(_, object)| object.metadata.creation_timestamp);
@@ -103,7 +124,7 @@ impl Watches {
     }
 
     async fn add_annotated(&mut self, snapshot: &mut Snapshot, resource: Resource, kind: &str) {
-        let store = self.store(&resource, Scope::Annotated).await;
+        let store = self.store(Source { scope: Scope::Annotated, ..Source::all(resource.clone()) }).await;
         for item in store.iter() {
             let metadata = &item.object.metadata;
             let reference = ObjectReference {
@@ -118,26 +139,27 @@ impl Watches {
         }
     }
 
-    async fn store(&mut self, resource: &Resource, scope: Scope) -> Store {
-        let start = || start_watch(self.transport.clone(), resource.clone(), scope, self.changed.clone());
-        let watch = self.running.entry((resource.clone(), scope)).or_insert_with(start);
+    async fn store(&mut self, source: Source) -> Store {
+        let key = (source.resource.clone(), source.scope);
+        let start = || start_watch(self.transport.clone(), source, self.changed.clone());
+        let watch = self.running.entry(key).or_insert_with(start);
         watch.is_used = true;
         watch.informer.wait_for_sync().await;
         watch.informer.store()
     }
 }
 
-fn start_watch(transport: Arc<dyn Transport>, resource: Resource, scope: Scope, changed: Arc<Notify>) -> Watch {
-    let (cancel, plural) = (CancellationToken::new(), resource.plural.clone());
+fn start_watch(transport: Arc<dyn Transport>, source: Source, changed: Arc<Notify>) -> Watch {
+    let (Source { resource, scope, extract, is_relevant }, cancel) = (source, CancellationToken::new());
     let informer = if scope == Scope::Annotated {
         Informer::start_filtered(transport, resource, Box::new(is_annotated), cancel.clone())
     } else {
         let namespace = if let Scope::Namespace(namespace) = scope { namespace } else { "" };
         let selection = Selection { namespace: namespace.into(), ..Selection::default() };
-        Informer::start(transport, resource, selection, extract_fn(&plural), cancel.clone())
+        Informer::start(transport, resource, selection, extract, cancel.clone())
     };
     informer.add_change_handler(Box::new(move |delta| {
-        if delta.is_some_and(|delta| is_relevant(&plural, delta)) {
+        if delta.is_some_and(is_relevant) {
             changed.notify_one();
         }
         true
@@ -145,28 +167,20 @@ fn start_watch(transport: Arc<dyn Transport>, resource: Resource, scope: Scope, 
     Watch { informer, is_used: true, _guard: cancel.drop_guard() }
 }
 
-fn extract_fn(plural: &str) -> Option<ExtractFn> {
-    fn parse_secret(secret: &Object) -> Extract {
-        match ManagedSecret::from_object(secret) {
-            Some(managed) => Arc::new(managed),
-            None => Arc::new(()),
-        }
-    }
-    match plural {
-        "secrets" => Some(Arc::new(parse_secret)),
-        _ => KINDS.iter().find(|kind| kind.plural == plural).map(Kind::extract_fn),
+fn parse_secret(secret: &Object) -> Extract {
+    match ManagedSecret::from_object(secret) {
+        Some(managed) => Arc::new(managed),
+        None => Arc::new(()),
     }
 }
 
-/// Other ConfigMaps and Services matter only if they change a Gateway's status, which is a relevant change itself.
-fn is_relevant(plural: &str, delta: &Delta) -> bool {
-    let Some(metadata) = delta.latest().map(|item| &item.object.metadata) else { return false };
-    match plural {
-        "configmaps" => {
-            let name = &metadata.name;
-            metadata.namespace == NAMESPACE && (name.starts_with(settings::CONFIG_MAP) || name == HOSTS_CONFIG_MAP.1)
-        }
-        "services" => is_gateway_service(metadata),
-        _ => affects_routing(delta),
-    }
+/// Other ConfigMaps matter only if they change a Gateway's status, which is a relevant change itself.
+fn is_relevant_config_map(delta: &Delta) -> bool {
+    delta.latest().map(|item| &item.object.metadata).is_some_and(|own| {
+        own.namespace == NAMESPACE && (own.name.starts_with(settings::CONFIG_MAP) || own.name == HOSTS_CONFIG_MAP.1)
+    })
+}
+
+fn is_relevant_service(delta: &Delta) -> bool {
+    delta.latest().is_some_and(|item| is_gateway_service(&item.object.metadata))
 }
