@@ -230,7 +230,7 @@
 - why: safe since v1.32
   spec: { securityContext: { sysctls: [{ name: net.ipv4.tcp_rmem, value: "1" }, { name: net.ipv4.tcp_wmem, value: "1" }] } }
   at: { "baseline:v1.31": "forbidden sysctls (net.ipv4.tcp_rmem, net.ipv4.tcp_wmem)", "baseline:v1.32": "" }
-- name: sysctls that are safe since 1.37
+- why: sysctls that are safe since 1.37
   spec: { securityContext: { sysctls: [{ name: net.ipv4.tcp_slow_start_after_idle, value: "0" }, { name: net.ipv4.tcp_notsent_lowat, value: "1" }] } }
   at: { "baseline:v1.36": "forbidden sysctls (net.ipv4.tcp_slow_start_after_idle, net.ipv4.tcp_notsent_lowat)", "baseline:v1.37": "" }
 - why: an unsafe sysctl

@@ -1,5 +1,6 @@
 """Tests list, watch, patch, exec and apply with the Python client. Prints one `ok` line for each."""
 
+import json
 import sys
 import threading
 
@@ -86,7 +87,7 @@ def applies():
         apply("second", "2")
         raise AssertionError("no conflict")
     except dynamic.exceptions.ConflictError as error:
-        assert "conflict with \\\"first\\\"" in str(error.body), error.body
+        assert 'conflict with "first"' in json.loads(error.body)["message"], error.body
     assert apply("second", "2", force=True).data.key == "2"
     managers = {m.manager for m in resources.get(namespace=NAMESPACE, name="applied").metadata.managedFields}
     assert "second" in managers, managers

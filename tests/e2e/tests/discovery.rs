@@ -53,8 +53,11 @@ fn explain_shows_fields_types_and_the_recursive_tree() {
     let pod_spec = run(&["explain", "pod.spec"], None).unwrap();
     assert!(pod_spec.lines().any(|l| l.contains("containers") && l.contains("<[]Container> -required-")), "{pod_spec}");
     let tree = run(&["explain", "deployment", "--recursive"], None).unwrap();
-    for line in ["  spec\t<DeploymentSpec>", "    replicas\t<integer>", "        containers\t<[]Container> -required-"]
-    {
+    for line in [
+        "  spec\t<DeploymentSpec> -required-",
+        "    replicas\t<integer>",
+        "        containers\t<[]Container> -required-",
+    ] {
         assert!(tree.lines().any(|l| l == line), "{line:?} in\n{tree}");
     }
     let error = format!("{:#}", run(&["explain", "pod.spec.nothing"], None).unwrap_err());
