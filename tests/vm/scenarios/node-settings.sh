@@ -23,9 +23,9 @@ configure_agent 'kubelet-arg: [config=/root/kubelet.yaml, pod-max-pids=40, max-p
 wait_for expect 50 field node/guest-1 '{.status.capacity.pods}'
 wait_for expect '*InhibitDelayMaxSec=90' on 1 'cat /run/systemd/logind.conf.d/*kybern.conf'
 
-# dd holds a buffer that is larger than the memory limit.
+# dd holds a buffer that is larger than the memory limit. The kernel would drop pages of zeros instead of swapping.
 start_pod swapping 'resources: {requests: {memory: 95Mi}, limits: {memory: 96Mi}},
-  command: [sh, -c, "dd if=/dev/zero bs=100M count=1 | sleep 1d"]' 'terminationGracePeriodSeconds: 1'
+  command: [sh, -c, "dd if=/dev/urandom bs=100M count=1 | sleep 1d"]' 'terminationGracePeriodSeconds: 1'
 memory=$(field node/guest-1 '{.status.capacity.memory}')
 swap=$(field node/guest-1 '{.status.nodeInfo.swap.capacity}')
 limit=$(((95 << 10) * swap / ${memory%Ki} & ~4095))
