@@ -33,6 +33,17 @@ cases:
     want:
       - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 192.0.2.1}]}}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
+  - name: an external address does not hide the other IP family
+    key: shop/web
+    with:
+      Node a: {status: {addresses: [{type: InternalIP, address: "fd00::10"}, {type: ExternalIP, address: 192.0.2.1}]}}
+      Service web: {spec: {ipFamilies: [IPv6]}}
+    want: [{with: {status: {loadBalancer: {ingress: [{ip: "fd00::10"}]}}}}, {}]
+  - name: a pool skips the internal address of a node with an external one
+    key: shop/web
+    objects: [{kind: ConfigMap, metadata: {name: kybern-load-balancer, namespace: kube-system}, data: {default: 10.0.0.10-10.0.0.11}}]
+    with: {Node a: {status: {addresses: [{type: InternalIP, address: 10.0.0.10}, {type: ExternalIP, address: 192.0.2.1}]}}}
+    want: [{with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.11}]}}}}, {}]
   - name: another load balancer class is ignored
     key: shop/web
     with: {Service web: {spec: {loadBalancerClass: example.com/lb}}}

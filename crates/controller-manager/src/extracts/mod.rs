@@ -396,7 +396,7 @@ pub struct NodeExtract {
     pub ttl: Option<SmolStr>,
     /// `spec.podCIDRs`: the IPv4 range and the IPv6 range.
     pub pod_cidrs: [Option<IpNet>; 2],
-    /// The external addresses, or the internal ones if there are none.
+    /// The external addresses, and the internal ones of the IP families that have none.
     pub addresses: Vec<SmolStr>,
     /// The internal addresses.
     pub internal_addresses: Vec<SmolStr>,
@@ -494,7 +494,7 @@ impl NodeExtract {
             out_of_service: view.spec.taints.iter().any(|t| t.key == OUT_OF_SERVICE_TAINT),
             ttl: view.metadata.annotations.unwrap_or_default().get(TTL_ANNOTATION).cloned(),
             pod_cidrs: pod_cidrs(&view.spec),
-            addresses: if external_addresses.is_empty() { internal_addresses.clone() } else { external_addresses },
+            addresses: prefer_external(&external_addresses, &internal_addresses),
             internal_addresses,
             allocatable_millicores: cpu.map_or(0, Quantity::milli),
             volumes_in_use: view.status.volumes_in_use,
@@ -502,6 +502,11 @@ impl NodeExtract {
             taints: view.spec.taints,
         }
     }
+}
+
+fn prefer_external(external: &[SmolStr], internal: &[SmolStr]) -> Vec<SmolStr> {
+    let is_of_other_family = |address: &&SmolStr| external.iter().all(|own| own.contains(':') != address.contains(':'));
+    external.iter().chain(internal.iter().filter(is_of_other_family)).cloned().collect()
 }
 
 /// The selector of an object that selects pods or ReplicaSets.

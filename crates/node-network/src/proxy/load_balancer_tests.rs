@@ -14,6 +14,27 @@ fn load_balancer() -> Value {
     })
 }
 
+fn set_node_behind_nat(model: &mut Model, external_ip: &str) {
+    let addresses =
+        json!([{"type": "ExternalIP", "address": external_ip}, {"type": "InternalIP", "address": "10.0.0.1"}]);
+    let node = object("", "n1", &[], json!({"status": {"addresses": addresses}}));
+    model.apply_node(EventType::Modified, &node).unwrap();
+}
+
+#[test]
+fn a_node_behind_nat_forwards_its_internal_address() {
+    let (mut model, mut service) = (Model::new("n1", Default::default(), &[]), load_balancer());
+    for (external_ip, reason, expected) in
+        [("192.0.2.1", "AllNodes", true), ("192.0.2.9", "AllNodes", false), ("192.0.2.1", "AddressOfPool", false)]
+    {
+        set_node_behind_nat(&mut model, external_ip);
+        service["status"]["conditions"] = json!([{"type": PORTS_CONDITION, "reason": reason, "message": "80/TCP"}]);
+        model.apply_service(EventType::Modified, &object("d", "web", &[], service.clone())).unwrap();
+        let internal = Frontend::LoadBalancerIp([10, 0, 0, 1].into(), 80);
+        assert_eq!(model.ports("d/web")["d/web:80/tcp"].frontends.contains(&internal), expected, "{reason}");
+    }
+}
+
 #[test]
 fn a_load_balancer_gets_only_its_assigned_ports() {
     let (mut model, mut service) = (Model::new("n1", Default::default(), &[]), load_balancer());
@@ -37,10 +58,7 @@ fn the_cluster_ip_of_a_gateway_leads_to_its_nearest_address() {
         ("192.0.2.1", "", "10.0.0.1"),
         ("192.0.2.1", "192.0.2.2", "192.0.2.2"),
     ] {
-        let addresses =
-            json!([{"type": "ExternalIP", "address": external_ip}, {"type": "InternalIP", "address": "10.0.0.1"}]);
-        let node = object("", "n1", &[], json!({"status": {"addresses": addresses}}));
-        model.apply_node(EventType::Modified, &node).unwrap();
+        set_node_behind_nat(&mut model, external_ip);
         service["metadata"]["annotations"]["kybern.io/load-balancer-ips"] = request.into();
         model.apply_service(EventType::Modified, &object("d", "web", &[SERVICE_LABEL], service.clone())).unwrap();
         assert!(model.take_changed().contains("d/web"));

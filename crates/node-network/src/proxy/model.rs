@@ -297,7 +297,7 @@ impl Model {
         ServicePort {
             family,
             protocol,
-            frontends: frontends(service, port, family, cluster_ips),
+            frontends: frontends(service, port, family, cluster_ips, &self.topology.addresses),
             cluster_endpoints: endpoints,
             local_endpoints: if internal_local || external_local { candidates.local_endpoints() } else { Vec::new() },
             draining_endpoints,
@@ -341,7 +341,13 @@ fn cluster_ips_in_family(service: &Service, family: IpFamily) -> Vec<IpAddr> {
     parse_addresses(family, service.spec.cluster_ips.iter().map(String::as_str))
 }
 
-fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
+fn frontends(
+    service: &Service,
+    port: &Port,
+    family: IpFamily,
+    cluster_ips: &[IpAddr],
+    node_ips: &[IpAddr],
+) -> Vec<Frontend> {
     let spec = &service.spec;
     let mut frontends: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
     if service.belongs_to_gateway() {
@@ -349,9 +355,7 @@ fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[Ip
     }
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" && service.has_load_balancer_port(port) {
-        // With `ipMode: Proxy`, traffic must go through the load balancer itself.
-        let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
-        let ingress = parse_addresses(family, ingress.map(|i| i.ip.as_str()));
+        let ingress = service.load_balancer_ips(family, node_ips);
         frontends.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
     }
     let external = parse_addresses(family, spec.external_ips.iter().map(String::as_str));

@@ -35,8 +35,25 @@ impl Service {
     /// Returns false for a port that Kybern's load balancer controller has not assigned yet. Other controllers write no
     /// condition, and their Services have all ports.
     pub(super) fn has_load_balancer_port(&self, port: &Port) -> bool {
-        let condition = self.status.conditions.iter().flatten().find(|condition| condition.r#type == PORTS_CONDITION);
+        let condition = self.ports_condition();
         condition.is_none_or(|condition| lists_port(&condition.message, port.port.into(), port.protocol_name()))
+    }
+
+    /// Returns the addresses on which a node forwards the load balancer's traffic. Behind NAT, traffic for the node's
+    /// external address arrives at its internal one, so a Service that has its ports on all nodes gets that one too.
+    pub(super) fn load_balancer_ips(&self, family: IpFamily, node_ips: &[IpAddr]) -> Vec<IpAddr> {
+        // With `ipMode: Proxy`, traffic must go through the load balancer itself.
+        let ingress = self.status.load_balancer.ingress.iter().filter(|entry| entry.ip_mode != "Proxy");
+        let mut ips = parse_addresses(family, ingress.map(|entry| entry.ip.as_str()));
+        let (listed, others): (Vec<IpAddr>, Vec<IpAddr>) = node_ips.iter().copied().partition(|ip| ips.contains(ip));
+        if !listed.is_empty() && self.ports_condition().is_some_and(|condition| condition.reason == "AllNodes") {
+            ips.extend(others.into_iter().filter(|ip| IpFamily::of(*ip) == family));
+        }
+        ips
+    }
+
+    fn ports_condition(&self) -> Option<&Condition> {
+        self.status.conditions.iter().flatten().find(|condition| condition.r#type == PORTS_CONDITION)
     }
 
     /// Returns the clients that may use the load balancer. The field takes precedence over the older annotation.
@@ -126,6 +143,7 @@ pub(super) struct ServiceStatus {
 #[serde(default)]
 struct Condition {
     r#type: String,
+    reason: String,
     message: String,
 }
 

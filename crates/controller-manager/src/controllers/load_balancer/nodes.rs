@@ -161,8 +161,8 @@ fn port_owner(
     Ok(None)
 }
 
-/// Returns the addresses that load balancers may use on a node: its external addresses or, if it has none, its internal
-/// addresses. Returns None if the node must not be used.
+/// Returns the addresses that load balancers may use on a node: its external addresses or, in an IP family without
+/// any, its internal addresses. Returns None if the node must not be used.
 pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
     let status = node.status.as_ref()?;
     let ready = status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
@@ -175,7 +175,10 @@ pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
         all.filter(|a| a.type_ == address_type).filter_map(|a| a.address.parse().ok()).collect()
     };
     let external = addresses_of_type("ExternalIP");
-    Some(if external.is_empty() { addresses_of_type("InternalIP") } else { external })
+    let mut addresses = addresses_of_type("InternalIP");
+    addresses.retain(|internal| external.iter().all(|ip| ip.is_ipv6() != internal.is_ipv6()));
+    addresses.extend(external);
+    Some(addresses)
 }
 
 fn nodes_with_endpoints(view: &View, key: &Key) -> Result<BTreeSet<String>, Error> {

@@ -134,7 +134,8 @@ pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>))
     let holders = competitors(view, item, this_claimant.assigned.iter().chain(&this_claimant.requested));
     let others = holders.into_iter().map(Claimant::from_item).collect::<Result<Vec<_>, _>>()?;
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
-    let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
+    let node_addresses: BTreeSet<IpAddr> =
+        nodes.flat_map(|n| n.addresses.iter().chain(&n.internal_addresses)).filter_map(|a| a.parse().ok()).collect();
     let is_taken = |address: IpAddr| node_addresses.contains(&address) || is_claimed_by_other(view, item, address);
     Ok(choose_addresses(&this_claimant, &others, is_taken, config))
 }
