@@ -114,7 +114,7 @@ impl NetCheck {
             "wireguard" => {
                 let mut status = self.wireguard.borrow().clone();
                 if status.problem.is_none() && !status.is_on {
-                    status.problem = wireguard::find_implementation().await.err().map(|error| error.to_string());
+                    status.problem = self.check_wireguard().await.err().map(|error| error.to_string());
                 }
                 Ok(json!(status))
             }
@@ -131,6 +131,12 @@ impl NetCheck {
             }
             _ => Err(Status::bad_request("the request must be begin, call, end or wireguard")),
         }
+    }
+
+    /// Fails if WireGuard would not work on this node.
+    async fn check_wireguard(&self) -> io::Result<()> {
+        wireguard::check_ranges(cni::read_installed(&self.config.plugin_dirs)?.pod_cidrs(), self.config.pod_cidrs)?;
+        wireguard::find_implementation().await.map(drop)
     }
 
     fn netns_name(&self) -> String {

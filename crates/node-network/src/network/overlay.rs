@@ -44,14 +44,14 @@ pub(super) async fn run(
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
-                    result = connect_nodes(&config, &cluster, this_node, overlay) => match result {
-                        Ok(()) => return,
-                        Err(e) => tracing::warn!("setting up the pod network again: {e}"),
-                    },
-                    Ok(()) = own_node.changed() => tracing::warn!("the node's pod network has changed"),
-        () = cluster.wait_for_switch(has_wireguard) => {}
-                    never = check => match never {},
-                }
+            result = connect_nodes(&config, &cluster, this_node, overlay) => match result {
+                Ok(()) => return,
+                Err(e) => tracing::warn!("setting up the pod network again: {e}"),
+            },
+            Ok(()) = own_node.changed() => tracing::warn!("the node's pod network has changed"),
+            () = cluster.wait_for_switch(has_wireguard) => {}
+            never = check => match never {},
+        }
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) use device::find_implementation;
 use crate::cni::PeerNode;
 use crate::net::link::Links;
 use crate::{NetworkConfig, NftTable, teardown};
+use kybern_api::net::ClusterCidrs;
 pub use kybern_api::wireguard::PORT;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
@@ -52,6 +53,14 @@ impl Default for NodeStatus {
         let problem = "the node has not read the setting yet; upgrade the servers, or see the log of the node's agent";
         Self { is_on: false, problem: Some(problem.into()) }
     }
+}
+
+/// Fails if the node's podCIDRs are outside the agent's `--cluster-cidr`, on which the route and the rules rely.
+pub(crate) fn check_ranges(own: ClusterCidrs, cluster: ClusterCidrs) -> io::Result<()> {
+    if peers::is_within(own, cluster) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("{own} is not in {cluster}; set --cluster-cidr as on the servers")))
 }
 
 /// Blocks unencrypted pod traffic to and from other nodes.
@@ -104,7 +113,12 @@ pub async fn remove_device() -> io::Result<()> {
 /// Removes the device, the rules and the directory with the key.
 pub(crate) async fn remove(dir: &Path) -> io::Result<()> {
     remove_device().await?;
-    teardown::remove_tables(&[TABLE]).await?;
+    // This runs at every start of the agent, and listing all tables is slow with many Services.
+    let table = NftTable::open(TABLE)?;
+    let (ipv4, ipv6) = tokio::join!(table.has_chain("ip", "incoming"), table.has_chain("ip6", "incoming"));
+    if ipv4.unwrap_or(true) || ipv6.unwrap_or(true) {
+        teardown::remove_tables(&[TABLE]).await?;
+    }
     match std::fs::remove_dir_all(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

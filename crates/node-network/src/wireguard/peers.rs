@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 pub(super) struct Node {
     pub(super) key: Option<PublicKey>,
     pub(super) internal_ips: Vec<IpAddr>,
-    external_ips: Vec<IpAddr>,
+    pub(super) external_ips: Vec<IpAddr>,
     pod_cidrs: Option<ClusterCidrs>,
     creation_timestamp: i64,
 }

@@ -9,16 +9,20 @@ use std::net::IpAddr;
 
 /// Returns the transaction that replaces the tables. `node_ips` are the addresses of the cluster's nodes.
 pub(super) fn tables(cluster: ClusterCidrs, own: ClusterCidrs, node_ips: &[IpAddr]) -> String {
-    let cluster_range = |own: IpNet| cluster.range(IpFamily::of(own.addr())).unwrap_or(own);
-    own.ranges().map(|own| table(cluster_range(own), own, node_ips)).collect()
+    own.ranges().map(|own| table(cluster.ranges().find(|range| range.contains(&own)), own, node_ips)).collect()
 }
 
-/// Returns the table for one family.
+/// Returns the table for one family. If the `cluster` range is unknown, any address may be that of another node's pod,
+/// so no pod traffic leaves the node.
 ///
 /// Peers accept only this node's pod addresses, and only through WireGuard. So `sources` translates other addresses that
 /// enter the device, and pod addresses that go to another node directly. The Service proxy has already translated the
 /// latter, except for public IPv6 addresses.
-fn table(cluster: IpNet, own: IpNet, node_ips: &[IpAddr]) -> String {
+fn table(cluster: Option<IpNet>, own: IpNet, node_ips: &[IpAddr]) -> String {
+    let (pod_traffic, cluster) = match cluster {
+        Some(cluster) => (format!("daddr {cluster}"), cluster),
+        None => (format!("saddr {own}"), own),
+    };
     let (ip, source) = (IpFamily::of(own.addr()).table_family(), overlay_source(own));
     let nodes: Vec<String> =
         node_ips.iter().filter(|a| a.is_ipv6() && source.is_ipv6()).map(IpAddr::to_string).collect();
@@ -35,7 +39,7 @@ table {ip} {TABLE} {{
     {ip} saddr {cluster} iifname != "{BRIDGE}" iifname != "{DEVICE}*" iifname != "lo" drop
   }}
   chain outgoing {{ type filter hook postrouting priority filter;
-    {ip} daddr {cluster} oifname != "{BRIDGE}" oifname != "{DEVICE}*" oifname != "lo" drop
+    {ip} {pod_traffic} oifname != "{BRIDGE}" oifname != "{DEVICE}*" oifname != "lo" drop
     oifname "{DEVICE}*" tcp flags syn tcp option maxseg size set rt mtu
   }}
   chain sources {{ type nat hook postrouting priority srcnat + 1;
@@ -74,5 +78,8 @@ mod tests {
         }
         node.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         assert_eq!(node.recv_from(&mut [0]).unwrap().1, other.local_addr().unwrap());
+        let rules = tables("10.52.0.0/16".parse().unwrap(), own, &[]);
+        assert!(network.run("node", move || Command::new("nft").arg(rules).status()).unwrap().success());
+        assert!(node.send_to(b"x", "10.42.2.1:7").is_err(), "a wrong cluster range must not let pod traffic out");
     }
 }

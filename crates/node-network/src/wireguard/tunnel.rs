@@ -91,7 +91,8 @@ impl Tunnel<'_> {
     }
 
     async fn sync_rules(&mut self) -> io::Result<()> {
-        let node_ips: Vec<IpAddr> = self.nodes.values().flat_map(|node| &node.internal_ips).copied().collect();
+        let node_ips: Vec<IpAddr> =
+            self.nodes.values().flat_map(|node| node.internal_ips.iter().chain(&node.external_ips)).copied().collect();
         let rules = rules::tables(self.config.cluster_cidr, self.this_node.pod_cidrs, &node_ips);
         if rules != self.rules {
             self.table.apply(&rules).await.map_err(io::Error::other)?;
@@ -103,9 +104,7 @@ impl Tunnel<'_> {
     /// Creates or repairs the device, its address and its routes.
     async fn ensure_device(&mut self) -> io::Result<Link> {
         let (links, own, cluster) = (&self.links, self.this_node.pod_cidrs, self.config.cluster_cidr);
-        if !peers::is_within(own, cluster) {
-            return Err(io::Error::other(format!("{own} is not in {cluster}; set --cluster-cidr as on the servers")));
-        }
+        super::check_ranges(own, cluster)?;
         let link = match device::find(links).await? {
             Some(link) => link,
             None => {
