@@ -51,6 +51,8 @@ wait_for expect 'back-off 7s *' field pod/crashing '{.status.containerStatuses[0
 delete_workloads
 
 install_containerd_2
+# By default, CRIU needs iptables, which the guests lack.
+on 1 'mkdir -p /etc/criu; echo network-lock nftables >/etc/criu/default.conf'
 start_pod saved
 archive=$(kube create --raw $node/checkpoint/default/saved/main --filename /dev/null | jq --raw-output '.items[0]')
 expect '*checkpoint/pages-1.img*' on 1 "tar --list <'$archive'; rm '$archive'"
