@@ -2,7 +2,6 @@
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
-use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
 
@@ -18,14 +17,6 @@ pub(super) fn kind_def() -> KindDef {
 struct Lease;
 
 impl Strategy for Lease {
-    /// Drops `strategy` and `preferredHolder`, as Kubernetes does while coordinated leader election is disabled, which
-    /// is the default.
-    fn set_defaults(&self, obj: &mut Value) {
-        if let Some(spec) = obj.get_mut("spec") {
-            tree::remove(spec, "strategy");
-            tree::remove(spec, "preferredHolder");
-        }
-    }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");

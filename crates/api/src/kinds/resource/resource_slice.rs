@@ -22,10 +22,6 @@ const NO_NODE_FIELD_MESSAGE: &str =
     "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
 const MULTIPLE_NODE_FIELDS_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set";
 
-/// Fields that belong to alpha features. Kubernetes drops them unless those features are enabled.
-const ALPHA_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
-const ALPHA_DEVICE_FIELD: &str = "nodeAllocatableResourceMappings";
-
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "ResourceSlice", "resourceslices")
         .cluster_scoped()
@@ -52,13 +48,7 @@ impl Strategy for ResourceSlice {
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
         let now = time::format_epoch_seconds(ctx.now.as_second());
         tree::for_each(obj, "spec.devices", |device| {
-            tree::remove(device, ALPHA_DEVICE_FIELD);
             tree::for_each(device, "taints", |taint| tree::set_default(taint, "timeAdded", now.clone()));
-            if let Some(Value::Object(attributes)) = device.get_mut("attributes") {
-                for attribute in attributes.values_mut() {
-                    ALPHA_ATTRIBUTE_FIELDS.iter().for_each(|key| _ = tree::remove(attribute, key));
-                }
-            }
         });
     }
     fn returns_deleted_object(&self) -> bool {
