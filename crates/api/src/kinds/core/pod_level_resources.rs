@@ -19,11 +19,11 @@ pub(super) fn prepare(pod: &mut Value, old_pod: Option<&Value>, subresource: &st
         tree::set_if_absent(spec, "resources", stored.clone());
     }
     if (old_pod.is_none() || subresource == "resize") && pod.get("spec").is_some_and(are_set) {
-        set_defaults(&mut pod["spec"]);
+        set_defaults(&mut pod["spec"], old_pod.map(|old| &old["spec"]));
     }
 }
 
-fn set_defaults(spec: &mut Value) {
+fn set_defaults(spec: &mut Value, old_spec: Option<&Value>) {
     let (requests, limits) = (peak_container_resources(spec, "requests"), peak_container_resources(spec, "limits"));
     for (name, limit) in &limits {
         if name.starts_with("hugepages-") && amount(spec, "requests", name).is_none() {
@@ -37,15 +37,20 @@ fn set_defaults(spec: &mut Value) {
     }
     crate::kinds::pod_defaults::fill_requests_from_limits(&mut spec["resources"]);
     for (name, limit) in &limits {
-        if let Some(request) = amount(spec, "requests", name).filter(|_| all_containers_limit(spec, name)) {
+        // An older release stored pods without this default. Adding it could change their QoS class.
+        if let Some(request) = request_without_limit(spec, name)
+            && old_spec.is_none_or(|old| request_without_limit(old, name).is_none())
+        {
             set_default_amount(spec, "limits", name, request.max(*limit));
         }
     }
 }
 
-fn all_containers_limit(spec: &Value, name: &str) -> bool {
+/// Returns the pod-level request for a resource that all containers limit, but the pod does not.
+fn request_without_limit(spec: &Value, name: &str) -> Option<Quantity> {
     let mut containers = tree::list(spec, "containers").iter().chain(tree::list(spec, "initContainers"));
-    containers.all(|container| amount(container, "limits", name).is_some())
+    let has_limit = |parent: &Value| amount(parent, "limits", name).is_some();
+    amount(spec, "requests", name).filter(|_| !has_limit(spec) && containers.all(has_limit))
 }
 
 /// Returns an amount from the `requests` or `limits` of a pod spec or a container.
@@ -68,6 +73,15 @@ mod tests {
         let mut pod = json!({"spec": {"resources": resources, "containers": containers}});
         prepare(&mut pod, None, "");
         pod["spec"]["resources"].clone()
+    }
+
+    #[test]
+    fn a_resize_adds_no_limit_to_a_pod_from_an_older_release() {
+        let containers = json!([{"resources": {"limits": {"cpu": "1"}}}]);
+        let old = json!({"spec": {"resources": {"requests": {"cpu": "1"}}, "containers": containers}});
+        let mut resized = old.clone();
+        prepare(&mut resized, Some(&old), "resize");
+        assert_eq!(resized, old);
     }
 
     #[test]
