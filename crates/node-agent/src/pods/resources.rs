@@ -4,7 +4,7 @@ use super::admitted_pods::PodRequests;
 use super::spec::{self, ContainerType};
 use super::{hugepages, swap};
 use crate::cgroup::{self, Limits, MemoryControl, QosClass, SwapControl};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use kybern_api::meta::quantity::Quantity;
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
@@ -55,6 +55,11 @@ pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     (total_request("cpu").milli(), total_request("memory").value())
 }
 
+/// Returns a pod's own resources, unless they are empty.
+pub(crate) fn pod_level_resources(spec: &PodSpec) -> Option<&ResourceRequirements> {
+    spec.resources.as_ref().filter(|own| own.requests.iter().chain(&own.limits).any(|amounts| !amounts.is_empty()))
+}
+
 /// Returns the QoS class in the pod's status. If the status has none, computes it from the spec.
 pub fn qos_class(pod: &Pod) -> QosClass {
     match pod.status.as_ref().and_then(|s| s.qos_class.as_deref()) {
@@ -64,7 +69,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
         _ => {}
     }
     // Pod-level resources take precedence over those of the containers.
-    let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone());
+    let pod_level = pod.spec.as_ref().and_then(pod_level_resources).cloned();
     let pod_level = pod_level.map(|resources| Container { resources: Some(resources), ..Container::default() });
     let containers_to_check: Vec<&Container> =
         pod_level.as_ref().map_or_else(|| containers(pod).collect(), |pod_level| vec![pod_level]);

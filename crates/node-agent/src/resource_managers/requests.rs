@@ -28,7 +28,8 @@ pub struct ContainerRequest {
 pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     // As in Kubernetes, the managers do not support pod-level resources.
-    let can_get_exclusive_resources = resources::qos_class(pod) == QosClass::Guaranteed && spec.resources.is_none();
+    let can_get_exclusive_resources =
+        resources::qos_class(pod) == QosClass::Guaranteed && resources::pod_level_resources(spec).is_none();
     let request = |(c, container_type): (&Container, ContainerType)| ContainerRequest {
         name: c.name.clone(),
         is_init: container_type == ContainerType::Init,
