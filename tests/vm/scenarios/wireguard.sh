@@ -18,9 +18,11 @@ set_up_second_guest
 on 1 "ip address replace 192.0.2.101/24 dev $link"
 configure_agent 'node-external-ip: 192.0.2.101'
 wait_for expect '*ExternalIP*' field node/guest-1 '{.status.addresses}'
+# Only the translated port leads to WireGuard. `net check` would report a rule that drops the other packets.
 on 2 nft -f - <<NFT
 table ip test {
-  chain in { type filter hook prerouting priority raw; udp dport 51830 drop; udp dport 40000 udp dport set 51830; }
+  chain in { type filter hook prerouting priority raw;
+    udp dport 51830 udp dport set 9; udp dport 40000 udp dport set 51830; }
   chain out { type filter hook output priority raw; udp sport 51830 udp sport set 40000; }
 }
 NFT
