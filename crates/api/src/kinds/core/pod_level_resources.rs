@@ -99,7 +99,7 @@ mod tests {
                 {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}],
             "containers": [{"resources": {"requests": {"cpu": "100m", "memory": "1Mi"}}}, {}],
         });
-        set_defaults(&mut spec);
+        set_defaults(&mut spec, None);
         assert_eq!(spec["resources"], json!({"limits": {"cpu": "4"}, "requests": {"cpu": "300m", "memory": "1Gi"}}));
     }
 
