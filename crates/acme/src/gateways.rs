@@ -40,7 +40,12 @@ pub(crate) fn collect(
             collector.reject(parent, "", if listeners.is_some() { NO_TLS } else { NOT_SERVED });
         }
         for &(gateway, listener) in listeners.into_iter().flatten() {
-            collector.add(parent, secret_of(listener), &listener.spec.hostname, ownership.place(gateway, listener));
+            collector.add(
+                parent,
+                secret_of(listener),
+                &listener.spec.hostname,
+                ownership.challenge_gateway(gateway, listener),
+            );
         }
     }
 }
@@ -68,8 +73,8 @@ struct Ownership<'a> {
 }
 
 impl Ownership<'_> {
-    /// Returns the place of a listener's challenge.
-    fn place(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<Option<SmolStr>, Rejection> {
+    /// Returns the UID of the Gateway that answers a listener's challenge, or None for the nodes' addresses.
+    fn challenge_gateway(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<Option<SmolStr>, Rejection> {
         let addresses = gateway.addresses(&mut ClusterView(self.snapshot)).ok().filter(|_| listener.is_accepted());
         let addresses = addresses.ok_or(("the listener is not accepted, or has no address", "check its status"))?;
         if !addresses.is_from_pool {

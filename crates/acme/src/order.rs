@@ -30,7 +30,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_TOKEN_LENGTH: usize = 256;
 
-/// An error after which the order is of no more use.
+/// An error that invalidates the order.
 #[derive(Debug)]
 struct OrderFailed(String);
 

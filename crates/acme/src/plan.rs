@@ -107,7 +107,7 @@ impl Plan {
         false
     }
 
-    /// Returns true if a time has come, and otherwise notes it as a deadline.
+    /// Returns true if the time has passed, and otherwise records it as a deadline.
     fn has_passed(&mut self, time: i64, now: i64) -> bool {
         self.deadlines.extend((time > now).then_some(time));
         time <= now

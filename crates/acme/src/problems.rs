@@ -23,7 +23,7 @@ pub(crate) fn printable(text: &str) -> String {
 pub(crate) struct Problem {
     pub(crate) object: ObjectReference,
     pub(crate) reason: &'static str,
-    /// Worded to follow the object's name.
+    /// The cause, which is printed after the object's name.
     pub(crate) cause: String,
     pub(crate) remedy: String,
 }

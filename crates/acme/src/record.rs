@@ -22,13 +22,13 @@ pub(crate) const HOUR: i64 = 3600;
 pub(crate) const WEEK: i64 = 7 * 24 * HOUR;
 /// Let's Encrypt allows an account 300 orders in three hours.
 const ATTEMPTS_PER_HOUR: usize = 60;
-/// Let's Encrypt issues as many certificates a week for the same hosts.
+/// Let's Encrypt's weekly limit for one set of hosts.
 const DUPLICATES_PER_WEEK: usize = 5;
 /// The first and the longest delay after a refusal. Let's Encrypt allows five failed validations of a host in an hour.
 const REFUSAL_DELAYS: (i64, i64) = (180, 8 * HOUR);
 /// The first and the longest delay after any other failure.
 const OUTAGE_DELAYS: (i64, i64) = (15, HOUR / 2);
-/// Time after which an attempt that is due, but that nobody repeats, is forgotten.
+/// Time after which an overdue retry is discarded.
 const ATTEMPT_RETENTION: i64 = 6 * HOUR;
 
 #[derive(Clone, Default, Serialize, Deserialize)]

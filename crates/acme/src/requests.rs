@@ -1,4 +1,4 @@
-//! Finds the certificates that annotated objects ask for, and may have.
+//! Collects the permitted certificate requests of annotated objects.
 
 use crate::gateways;
 use crate::problems::{Problems, printable};
@@ -52,7 +52,7 @@ pub(crate) fn is_annotated(object: &Object) -> bool {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Request {
     pub(crate) secret: NamespacedName,
-    /// Each host, with the [place](acme::Challenge::gateway) where its challenge is answered.
+    /// Each host, with the [Gateway](acme::Challenge::gateway) that answers its challenge.
     pub(crate) sites: BTreeSet<(SmolStr, Option<SmolStr>)>,
     /// The objects that ask for the certificate.
     pub(crate) objects: Vec<ObjectReference>,
@@ -115,18 +115,18 @@ impl Collector<'_> {
             self.reject(object, "", NO_TLS);
         }
         for (host, secret) in BTreeSet::from_iter(ingress.certificates()) {
-            let place = if owners.lists(&ingress.namespace, host) { Ok(None) } else { Err(NOT_OWNED) };
-            self.add(object, NamespacedName::new(ingress.namespace.clone(), secret.clone()), host, place);
+            let gateway = if owners.lists(&ingress.namespace, host) { Ok(None) } else { Err(NOT_OWNED) };
+            self.add(object, NamespacedName::new(ingress.namespace.clone(), secret.clone()), host, gateway);
         }
     }
 
-    /// Adds a host to a Secret's request. `place` is that of its challenge, or the reason why it has none.
+    /// Adds a host to a Secret's request. `gateway` answers its challenge; an error rejects the host.
     pub(crate) fn add(
         &mut self,
         object: &ObjectReference,
         secret: NamespacedName,
         host: &str,
-        place: Result<Option<SmolStr>, Rejection>,
+        gateway: Result<Option<SmolStr>, Rejection>,
     ) {
         let result = if !names::subdomain(host).is_empty() {
             // A wildcard may have a certificate from elsewhere, beside the object's automatic ones.
@@ -139,7 +139,7 @@ impl Collector<'_> {
         {
             Err(("the host has no Secret in this namespace", "choose a name for one"))
         } else {
-            place.and_then(|place| self.insert(object, secret, (host.into(), place)))
+            gateway.and_then(|gateway| self.insert(object, secret, (host.into(), gateway)))
         };
         if let Err(rejection) = result {
             self.reject(object, host, rejection);

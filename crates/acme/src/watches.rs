@@ -89,7 +89,7 @@ impl Watches {
         Self { transport, running: HashMap::new(), changed: Arc::default() }
     }
 
-    /// Returns the current objects. Starts the informers that this takes, and stops all others.
+    /// Returns the current objects. Starts the required informers, and stops all others.
     pub(crate) async fn snapshot(&mut self, gateway_kinds: &[&'static Kind]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let networking = |plural: &str| Resource::new("networking.k8s.io", "v1", plural);

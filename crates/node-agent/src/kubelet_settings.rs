@@ -15,7 +15,7 @@ pub struct KubeletSettings {
     pub max_restart_backoff: SignedDuration,
     /// The limits on each container's log.
     pub log_limits: LogLimits,
-    /// The ages that image garbage collection observes.
+    /// The minimum and maximum ages for image garbage collection.
     pub image_ages: ImageAges,
     /// The time that pods get when the machine shuts down.
     pub shutdown: ShutdownPeriods,

@@ -11,7 +11,7 @@ pub(super) const LACKING: &str = "Kybern lacks this feature";
 /// Gates that Kubernetes has removed because their features are stable, and that many configurations still set.
 const REMOVED_GATES: [&str; 2] = ["SidecarContainers", "ValidatingAdmissionPolicy"];
 
-/// Checks that the switch with a name may have a value, or returns the reason why not.
+/// Checks that the named gate or API version supports a value, or returns the reason why not.
 pub(super) type SwitchCheck = fn(&str, bool) -> Result<(), &'static str>;
 
 /// Records the outcome of each `NAME=BOOLEAN` entry in a list.

@@ -49,7 +49,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster_cidrs: ClusterCidrs) -> Re
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
     let assigned_cidrs: HashSet<IpNet> = nodes.flat_map(|node| node.pod_cidrs).flatten().collect();
-    // A node may have registered with a range of another size. The lookup spares most ranges the scan for that.
+    // A node may have registered with a range of another size. The lookup avoids the overlap scan for most ranges.
     let is_free = |r: &IpNet| !assigned_cidrs.contains(r) && !assigned_cidrs.iter().any(|a| ranges_overlap(*a, *r));
     let free_cidrs: Option<Vec<String>> = cluster_cidrs
         .ranges()

@@ -67,7 +67,7 @@ impl ShutdownPeriods {
 /// Terminates the node's pods on shutdown.
 #[derive(Clone)]
 pub struct ShutdownManager {
-    /// The time that pods get.
+    /// The shutdown grace periods.
     pub periods: ShutdownPeriods,
     /// The informer for the node's pods.
     pub pods: Arc<Informer>,

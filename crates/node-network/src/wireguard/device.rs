@@ -6,7 +6,7 @@ use super::{DEVICE, netlink, user_space};
 use crate::net::link::{Link, Links};
 use std::io;
 
-/// The interval of keepalives in seconds. They open the way through a NAT router, and keep it open.
+/// The interval of keepalives in seconds. They create and refresh NAT mappings.
 pub(super) const KEEPALIVE_SECONDS: u16 = 25;
 
 /// A change to the device.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of devices per claim.
 const MAX_DEVICES_PER_CLAIM: usize = 32;
-/// The steps that comparing an attribute of two devices counts as.
+/// The cost, in steps, of comparing an attribute of two devices.
 const STEPS_PER_ATTRIBUTE: usize = 6;
 /// The number of earlier choices whose scan counts as one step.
 const CHOICES_PER_STEP: usize = 16;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Maximum number of cached selectors.
 const MAX_CACHED_SELECTORS: usize = 1024;
-/// The steps that compiling one byte of a selector counts as.
+/// The cost, in steps, of compiling one byte of a selector.
 const STEPS_PER_COMPILED_BYTE: usize = 8;
 /// The number of bytes whose hashing or initialization counts as one step.
 const BYTES_PER_STEP: usize = 32;

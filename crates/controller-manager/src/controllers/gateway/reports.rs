@@ -24,7 +24,7 @@ const MAX_EVENTS: usize = 10;
 /// The work that the next plan need not repeat.
 #[derive(Debug, Default, PartialEq)]
 struct Reported {
-    /// The problems that have had their event, as UID and message.
+    /// The problems already reported in an event, as UID and message.
     problems: BTreeSet<(SmolStr, String)>,
     /// The routes that need no new status, by UID: their revision, and a hash of the status's other inputs. Comparing
     /// thousands of stored statuses would take most of a plan's time.

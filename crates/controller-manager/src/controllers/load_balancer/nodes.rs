@@ -69,7 +69,7 @@ pub(super) fn addresses(
             NODE_LABEL
         )));
     }
-    // A Gateway's label can be removed, so it must not earn a claim against the proxy.
+    // A Gateway's label can be removed, so it must not give the Service priority over the proxy.
     let yields_to_proxy = conflicting_ports.is_some() || is_gateway_service(&item.object.metadata);
     let scope = if yields_to_proxy { Scope::NodesWithoutIngress } else { Scope::AllNodes };
     Ok(Ok((node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect(), scope)))
