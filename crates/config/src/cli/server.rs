@@ -132,10 +132,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub vip: Option<IpAddr>,
     #[arg(long, value_name = "NETWORK")]
-    #[arg(help = defaults::help("Range of pod addresses, or an IPv4,IPv6 pair of ranges", defaults::CLUSTER_CIDR))]
+    #[arg(help = defaults::help("Range of pod addresses: IPv4, IPv6, or one of each", defaults::CLUSTER_CIDR))]
     pub cluster_cidr: Option<String>,
     #[arg(long, value_name = "NETWORK")]
-    #[arg(help = defaults::help("Range of Service addresses, or an IPv4,IPv6 pair of ranges", defaults::SERVICE_CIDR))]
+    #[arg(help = defaults::help("Range of Service addresses: IPv4, IPv6, or one of each", defaults::SERVICE_CIDR))]
     pub service_cidr: Option<String>,
     #[arg(long, value_name = "FIRST-LAST")]
     #[arg(help = defaults::help("Range of node ports. Use the same value on every server", defaults::NODE_PORTS))]
