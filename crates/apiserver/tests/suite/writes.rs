@@ -219,6 +219,23 @@ async fn status_and_spec_are_written_separately() {
 }
 
 #[tokio::test]
+async fn a_binding_cannot_set_what_an_update_cannot() {
+    let server = TestServer::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    server.call("POST", pods, &objects::pod("p")).await;
+    for (node, annotation, expected) in [
+        ("n1", "container.apparmor.security.beta.kubernetes.io/c", "may not add AppArmor annotations"),
+        ("n1", "kubernetes.io/config.mirror", "may not add mirror pod annotation"),
+        ("Bad Node!", "note", "target.name: Invalid value"),
+    ] {
+        let metadata = json!({"name": "p", "annotations": {annotation: "unconfined"}});
+        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": metadata, "target": {"name": node}});
+        let response = server.call("POST", &format!("{pods}/p/binding"), &binding).await;
+        assert!(response.code == 422 && response.text().contains(expected), "{annotation}: {}", response.text());
+    }
+}
+
+#[tokio::test]
 async fn a_pod_is_bound_once() {
     let server = TestServer::start().await;
     let pods = "/api/v1/namespaces/default/pods";

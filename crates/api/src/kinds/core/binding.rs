@@ -2,6 +2,7 @@
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
+use crate::meta::names;
 use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
@@ -24,5 +25,6 @@ impl Strategy for Binding {
         // `<empty>` is in the list because Kubernetes' error message names it as a supported value.
         target.field("kind").optional_one_of(&["Node", "<empty>"], out);
         target.field("name").require(out);
+        target.field("name").validate_if_set(names::subdomain, out);
     }
 }

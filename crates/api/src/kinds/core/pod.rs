@@ -97,10 +97,7 @@ impl Strategy for Pod {
             out.clear();
             return root.forbidden(reason, out);
         }
-        // A Binding's annotations are merged into the pod before it has a node.
-        if ctx.subresource != "binding" {
-            validate::pod_annotation_update(&annotations, &old_root.field("metadata").field("annotations"), out);
-        }
+        validate::pod_annotation_update(&annotations, &old_root.field("metadata").field("annotations"), out);
         match ctx.subresource {
             "status" => {
                 let (status, old_status) = (root.field("status"), old_root.field("status"));
