@@ -376,6 +376,11 @@ pub(super) fn yaml_options() -> serde_saphyr::Options {
     }
 }
 
+/// Parses a YAML body without a schema, within the same limits as other bodies.
+pub fn parse_yaml(bytes: &[u8]) -> Option<Value> {
+    read_yaml(bytes, &schema::ANY, &mut Findings { keeps_nulls: true, ..Findings::default() }).ok()
+}
+
 /// Parses YAML. Duplicate keys are reported as in JSON.
 fn read_yaml(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
     serde_saphyr::with_deserializer_from_slice_with_options(bytes, yaml_options(), |parser| {

@@ -39,7 +39,7 @@ mod zeros;
 pub use apply_configuration::{check_apply_config, decode_apply_config};
 pub use decode::{
     BodyType, DecodedBody, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
-    keep_stored_template, reset_status,
+    keep_stored_template, parse_yaml, reset_status,
 };
 pub use encode::{EncodedObject, encode, list_header, render, served_tree, to_yaml, with_revision};
 pub use etcd::{decode_etcd_value, etcd_value};

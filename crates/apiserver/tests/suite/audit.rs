@@ -132,16 +132,24 @@ async fn objects_are_recorded_at_the_request_response_level() {
     assert!(event["responseObject"]["metadata"]["uid"].is_string());
     assert!(event["responseObject"]["metadata"].get("managedFields").is_none());
 
-    let yaml_request = http::Request::builder()
-        .method("POST")
-        .uri(CONFIG_MAPS)
-        .header("authorization", "Bearer admin")
-        .header("content-type", "application/yaml")
-        .body(Bytes::from("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\ndata: {k: v}\n"));
-    server.http(yaml_request.expect("a request")).await;
-    let object = sink.take().remove(0)["requestObject"].take();
-    assert_eq!((&object["kind"], &object["apiVersion"]), (&json!("ConfigMap"), &json!("v1")));
-    assert_eq!(object["data"]["k"], "v");
+    let block = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\ndata: {k: v}\n";
+    let flow = "{apiVersion: v1, kind: ConfigMap, metadata: {name: b}, data: {k: v}}";
+    for (method, path, content_type, body) in [
+        ("POST", "", "application/yaml", block),
+        ("PUT", "/b", "application/yaml", flow),
+        ("PATCH", "/b?fieldManager=m", "application/apply-patch+yaml", block),
+        ("PATCH", "/b?fieldManager=m", "application/apply-patch+yaml; charset=utf-8", flow),
+    ] {
+        let yaml_request = http::Request::builder()
+            .method(method)
+            .uri(format!("{CONFIG_MAPS}{path}"))
+            .header("authorization", "Bearer admin")
+            .header("content-type", content_type)
+            .body(Bytes::from(body));
+        server.http(yaml_request.expect("a request")).await;
+        let expected = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "b"}, "data": {"k": "v"}});
+        assert_eq!(sink.take().remove(0)["requestObject"], expected, "{method} {body}");
+    }
 
     server.call("GET", CONFIG_MAPS, &no_body()).await;
     let event = sink.take().remove(0);

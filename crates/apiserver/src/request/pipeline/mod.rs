@@ -262,6 +262,12 @@ pub(crate) fn box_in_place<'a, F: Future + Send + 'a>(create: impl FnOnce() -> F
 /// Adds the request's object to the audit record as JSON. A body in another format is decoded and recorded as JSON too.
 fn record_request(record: &mut AuditRecord, resource: &Resource, payload: &RequestBody) {
     let bytes = &payload.bytes;
+    if payload.content_type.ends_with("yaml")
+        && kybern_json::from_slice::<serde::de::IgnoredAny>(bytes).is_err()
+        && let Some(tree) = codec::parse_yaml(bytes)
+    {
+        return record.set_request_object(tree.to_string().into());
+    }
     if matches!(bytes.iter().find(|b| !b.is_ascii_whitespace()), Some(b'{' | b'[')) {
         return record.set_request_object(bytes.clone());
     }
