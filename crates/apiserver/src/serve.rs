@@ -34,6 +34,9 @@ const MAX_STREAMS: u32 = 250;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
+/// Maximum number of headers in an HTTP/1.1 request. Each impersonated group needs one. hyper allocates room for all of
+/// them for each request.
+const MAX_HTTP1_HEADERS: usize = 2048;
 /// Size of the HTTP/2 flow-control windows, in bytes.
 const WINDOW_SIZE: u32 = 1 << 20;
 /// The most bytes that are encrypted for one write to the socket: enough for a chunk of a list. With the default of 64
@@ -165,7 +168,7 @@ fn connection_builder() -> auto::Builder<TokioExecutor> {
     //
     // hyper's header timeout includes the idle time between requests, so it is set to the idle timeout. The shorter
     // limit for the first request is enforced by `ClientState::wait_until_closing`.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_headers(MAX_HTTP1_HEADERS);
     builder
         .http2()
         .timer(TokioTimer::new())

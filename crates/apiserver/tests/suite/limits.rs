@@ -70,6 +70,20 @@ async fn incomplete_headers_time_out_without_delaying_other_clients() {
 }
 
 #[tokio::test]
+async fn a_user_with_many_groups_can_be_impersonated_over_http1() {
+    let listener = serve(&TestServer::start().await).await;
+    let mut stream = TcpStream::connect(listener.address).await.expect("connected");
+    let request = format!(
+        "GET /api HTTP/1.1\r\nhost: x\r\nconnection: close\r\nauthorization: Bearer admin\r\nimpersonate-user: u\r\n{}\r\n",
+        "impersonate-group: system:masters\r\n".repeat(2000)
+    );
+    stream.write_all(request.as_bytes()).await.expect("sent");
+    let received = read_until_closed(&mut stream).await;
+    assert!(received.starts_with("HTTP/1.1 200"), "{received}");
+    listener.shut_down().await;
+}
+
+#[tokio::test]
 async fn oversized_headers_are_rejected() {
     let listener = serve(&TestServer::start().await).await;
     let mut stream = TcpStream::connect(listener.address).await.expect("connected");
