@@ -7,6 +7,7 @@ use crate::tree;
 use jiff::Timestamp;
 use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
+use std::collections::HashMap;
 
 /// Resources that a quota may list without a prefix (`cpu` means `requests.cpu`). Quotas also accept them with the
 /// prefixes `requests.` and `limits.`.
@@ -20,10 +21,31 @@ pub fn usage(pod: &Value) -> ResourceList {
     if matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed") {
         return ResourceList::new();
     }
-    let spec = pod.get("spec").unwrap_or(&tree::NULL);
-    let mut used = to_quota_resources(&pod_resources(spec, "requests"), &pod_resources(spec, "limits"));
+    let mut used = to_quota_resources(&held_resources(pod, "requests"), &held_resources(pod, "limits"));
     used.insert("pods".into(), Quantity::from_int(1));
     used
+}
+
+/// Returns the larger of a pod's desired and actual amounts, so that a resize releases quota only once it has taken
+/// effect.
+fn held_resources(pod: &Value, list_name: &str) -> ResourceList {
+    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let statuses = ["containerStatuses", "initContainerStatuses"].into_iter().flat_map(|key| tree::list(status, key));
+    let statuses: HashMap<&str, &Value> = statuses.map(|entry| (tree::text(entry, "name"), entry)).collect();
+    let mut actual = peak_of(spec, |container| {
+        let mut amounts = declared_resources(container, list_name);
+        if let Some(status) = statuses.get(tree::text(container, "name")) {
+            amounts.extend(declared_resources(status, list_name));
+        }
+        amounts
+    });
+    raise_to_at_least(&mut actual, &peak_container_resources(spec, list_name));
+    let mut held = with_pod_level_resources(actual, spec, list_name);
+    // The status has totals for all resources, but only those that the pod itself declares can be resized as a whole.
+    let mut totals = declared_resources(status, list_name);
+    totals.retain(|name, _| spec["resources"][list_name].get(name.as_str()).is_some());
+    raise_to_at_least(&mut held, &totals);
+    held
 }
 
 /// Returns the time after which a terminating pod no longer uses quota, so that a pod on an unreachable node does not
@@ -60,7 +82,11 @@ fn is_extended_resource(name: &str) -> bool {
 /// Returns a pod's peak usage: the amounts that its containers need, or the pod-level amounts where they are set, plus
 /// the overhead. `list_name` is `requests` or `limits`.
 pub fn pod_resources(spec: &Value, list_name: &str) -> ResourceList {
-    let mut sum = peak_container_resources(spec, list_name);
+    with_pod_level_resources(peak_container_resources(spec, list_name), spec, list_name)
+}
+
+/// Applies the pod-level amounts and the overhead to the `sum` of the containers.
+fn with_pod_level_resources(mut sum: ResourceList, spec: &Value, list_name: &str) -> ResourceList {
     sum.extend(declared_resources(spec, list_name));
     let mut overhead = resource_list(spec.get("overhead"));
     if list_name == "limits" {
@@ -71,7 +97,7 @@ pub fn pod_resources(spec: &Value, list_name: &str) -> ResourceList {
     sum
 }
 
-/// Returns the requests or limits that a container or a pod spec declares.
+/// Returns the requests or limits in the spec or the status of a container or a pod.
 fn declared_resources(container_or_pod: &Value, list_name: &str) -> ResourceList {
     resource_list(container_or_pod.get("resources").and_then(|r| r.get(list_name)))
 }
@@ -79,7 +105,10 @@ fn declared_resources(container_or_pod: &Value, list_name: &str) -> ResourceList
 /// Returns the peak usage of a pod's containers. This is the larger of two amounts: all containers and sidecars
 /// together, or an init container plus the sidecars that start before it.
 pub fn peak_container_resources(spec: &Value, list_name: &str) -> ResourceList {
-    let resources_of = |c: &Value| declared_resources(c, list_name);
+    peak_of(spec, |container| declared_resources(container, list_name))
+}
+
+fn peak_of(spec: &Value, resources_of: impl Fn(&Value) -> ResourceList) -> ResourceList {
     let mut sum = ResourceList::new();
     tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &resources_of(c)));
     let (mut sidecar_sum, mut init_peak) = (ResourceList::new(), ResourceList::new());

@@ -11,6 +11,18 @@
       - {name: b, resources: {requests: {cpu: 300m, "example.com/gpu": "2"}, limits: {"example.com/gpu": "2"}}}
   counted: {count/pods: "1", pods: "1", cpu: 900m, requests.cpu: 900m, limits.cpu: 400m, memory: 72Mi, requests.memory: 72Mi, requests.example.com/gpu: "2"}
   missing: "must specify limits.cpu for: b,i,s; memory for: b,i,s; requests.memory for: b,i,s"
+- name: resources that move between containers count once
+  kind: Pod
+  object:
+    spec: {containers: [{name: a, resources: {limits: {cpu: "1"}}}, {name: b, resources: {limits: {cpu: "3"}}}]}
+    status: {containerStatuses: [{name: a, resources: {limits: {cpu: "3"}}}, {name: b, resources: {limits: {cpu: "1"}}}]}
+  quota: {spec: {hard: {limits.cpu: "9"}}}
+  counted: {limits.cpu: "4"}
+- name: a pod-level limit counts until it has been lowered on the node
+  kind: Pod
+  object: {spec: {resources: {limits: {cpu: "1"}}, containers: [{name: a}]}, status: {resources: {limits: {cpu: "2"}}}}
+  quota: {spec: {hard: {limits.cpu: "9"}}}
+  counted: {limits.cpu: "2"}
 - name: a terminated pod only counts as an object
   kind: Pod
   object: {spec: {containers: [{name: a, resources: {requests: {cpu: 200m}}}]}, status: {phase: Succeeded}}

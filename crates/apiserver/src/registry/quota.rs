@@ -105,10 +105,14 @@ impl QuotaDelta {
         let (new_usage, old_usage) = (usage_of(new), usage_of(old));
         let amount = |usage: &ResourceList, name: &SmolStr| usage.get(name).map_or(0, |a| to_counter(name, *a));
         let prefix = counter_prefix(namespace, &quota);
+        // A node must be able to report what a pod has, even if that exceeds the quota.
+        let is_pod_status_update =
+            || def.kind == "Pod" && new.zip(old).is_some_and(|(new, old)| new["spec"] == old["spec"]);
         for (resource_name, hard) in &quota.hard {
             let delta = amount(&new_usage, resource_name).saturating_sub(amount(&old_usage, resource_name));
             if delta != 0 {
-                let max = if delta > 0 { to_counter(resource_name, *hard) } else { i64::MAX };
+                let max =
+                    if delta > 0 && !is_pod_status_update() { to_counter(resource_name, *hard) } else { i64::MAX };
                 let key = Bytes::from(format!("{prefix}{resource_name}"));
                 self.changes.push(CounterChange {
                     quota_index: self.quotas.len(),

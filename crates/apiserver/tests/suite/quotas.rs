@@ -67,6 +67,30 @@ async fn pod_that_is_stuck_terminating_releases_its_usage_exactly_once() {
 }
 
 #[tokio::test]
+async fn a_resize_releases_quota_only_once_the_node_has_applied_it() {
+    let server = TestServer::start().await;
+    create_quota(&server, "q", json!({"hard": {"requests.memory": "4Gi"}})).await;
+    let containers = |memory: &str| json!([{"name": "c", "image": "i", "resources": {"requests": {"memory": memory}}}]);
+    let create = async |name: &str, memory: &str| {
+        let pod = json!({"metadata": {"name": name}, "spec": {"containers": containers(memory)}});
+        server.call("POST", PODS, &pod).await.code
+    };
+    let report = async |memory: &str| {
+        let status = json!({"status": {"containerStatuses": containers(memory)}});
+        server.call("PATCH", &format!("{PODS}/a/status"), &status).await.code
+    };
+    let resize = async |memory: &str| {
+        let mut pod = server.call("GET", &format!("{PODS}/a"), &Value::Null).await.json();
+        pod["spec"]["containers"][0]["resources"]["requests"]["memory"] = json!(memory);
+        server.call("PUT", &format!("{PODS}/a/resize"), &pod).await.code
+    };
+    assert_eq!((create("a", "4Gi").await, report("4Gi").await, resize("1Gi").await), (201, 200, 200));
+    assert_eq!(create("b", "3Gi").await, 403);
+    assert_eq!((report("1Gi").await, create("b", "3Gi").await), (200, 201));
+    assert_eq!((resize("2Gi").await, report("2Gi").await), (403, 200), "only a node's report may exceed the quota");
+}
+
+#[tokio::test]
 async fn amounts_are_summed_and_the_error_lists_every_exceeded_resource() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"requests.cpu": "1", "requests.memory": "1Gi"}})).await;
