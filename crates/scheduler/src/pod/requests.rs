@@ -89,48 +89,76 @@ fn cpu_and_memory(total: &Amounts) -> (i64, i64) {
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
 }
 
-/// Returns the largest amounts that the pod requests at any one time. Each is the larger of two sums: all app
-/// containers plus all sidecars, or one init container plus the sidecars started before it. Pod-level requests take
-/// precedence; the pod's overhead is added.
+/// The stages through which a resize passes.
+#[derive(Clone, Copy)]
+enum Stage {
+    Desired,
+    Allocated,
+    Actual,
+}
+
+/// Returns the largest amounts that the pod requests at any stage of a resize. A resize that the node has rejected as
+/// infeasible does not count. Pod-level requests take precedence; the pod's overhead is added.
 fn peak_requests(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
+    let is_infeasible = status.conditions.iter().any(|c| c.kind == "PodResizePending" && c.reason == "Infeasible");
+    let stages: &[Stage] = if status.container_statuses.is_empty() {
+        &[Stage::Desired]
+    } else if is_infeasible {
+        &[Stage::Allocated, Stage::Actual]
+    } else {
+        &[Stage::Desired, Stage::Allocated, Stage::Actual]
+    };
     let mut total = Amounts::new();
-    for container in &spec.containers {
-        add(&mut total, &container_requests(container, &status.container_statuses, defaults));
+    for stage in stages {
+        raise_to(&mut total, &peak_of_containers(spec, status, *stage, defaults));
     }
-    let mut sidecars = Amounts::new();
-    let mut init_peak = Amounts::new();
-    for init in &spec.init_containers {
-        if init.is_sidecar() {
-            add(&mut sidecars, &container_requests(init, &status.init_container_statuses, defaults));
-            raise_to(&mut init_peak, &sidecars);
-        } else {
-            let mut with_sidecars = sidecars.clone();
-            add(&mut with_sidecars, &container_requests(init, &[], defaults));
-            raise_to(&mut init_peak, &with_sidecars);
-        }
-    }
-    add(&mut total, &sidecars);
-    raise_to(&mut total, &init_peak);
-    let pod_level_requests = amounts(&spec.resources.requests).into_iter();
-    total
-        .extend(pod_level_requests.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
+    let mut pod_level_requests = amounts(&spec.resources.requests);
+    pod_level_requests.retain(|name, _| name == CPU || name == MEMORY || name.starts_with("hugepages-"));
+    pod_level_requests.retain(|name, _| !(is_infeasible && status.allocated_resources.contains_key(name)));
+    total.extend(pod_level_requests);
     add(&mut total, &amounts(&spec.overhead));
     if !spec.resources.requests.is_empty() {
-        // While a pod is being resized, it uses the maximum of its actual and its desired requests.
         raise_to(&mut total, &amounts(&status.resources.requests));
         raise_to(&mut total, &amounts(&status.allocated_resources));
     }
     total
 }
 
-/// Returns a container's requests. While it is being resized, this is the maximum of its actual and its desired
-/// requests.
-fn container_requests(container: &Container, statuses: &[ContainerStatus], defaults: &[(&str, i64)]) -> Amounts {
-    let mut result = amounts(&container.resources.requests);
-    if let Some(status) = statuses.iter().find(|s| s.name == container.name) {
-        raise_to(&mut result, &amounts(&status.resources.requests));
-        raise_to(&mut result, &amounts(&status.allocated_resources));
+/// Returns the larger of two sums: all app containers plus all sidecars, or one init container plus the sidecars
+/// started before it.
+fn peak_of_containers(spec: &Spec, status: &Status, stage: Stage, defaults: &[(&str, i64)]) -> Amounts {
+    let mut total = Amounts::new();
+    let mut init_peak = Amounts::new();
+    for init in &spec.init_containers {
+        let mut requests = container_requests(init, &status.init_container_statuses, stage, defaults);
+        if init.is_sidecar() {
+            add(&mut total, &requests);
+        } else {
+            add(&mut requests, &total);
+            raise_to(&mut init_peak, &requests);
+        }
     }
+    for container in &spec.containers {
+        add(&mut total, &container_requests(container, &status.container_statuses, stage, defaults));
+    }
+    raise_to(&mut total, &init_peak);
+    total
+}
+
+/// Returns a container's requests at one stage, or at the latest earlier stage that the node has reported.
+fn container_requests(
+    container: &Container,
+    statuses: &[ContainerStatus],
+    stage: Stage,
+    defaults: &[(&str, i64)],
+) -> Amounts {
+    let mut result = amounts(match (stage, statuses.iter().find(|s| s.name == container.name)) {
+        (Stage::Actual, Some(status)) if !status.resources.requests.is_empty() => &status.resources.requests,
+        (Stage::Actual | Stage::Allocated, Some(status)) if !status.allocated_resources.is_empty() => {
+            &status.allocated_resources
+        }
+        _ => &container.resources.requests,
+    });
     for (name, amount) in defaults {
         result.entry((*name).into()).or_insert(*amount);
     }
@@ -190,6 +218,25 @@ mod tests {
         let PodView { spec, status } = kybern_json::from_value(pod).unwrap();
         let used = requests(&spec, &status);
         assert_eq!((used[CPU], used[MEMORY]), (2000, 2 << 30));
+    }
+
+    #[test]
+    fn moved_requests_count_once_and_an_infeasible_resize_does_not_count() {
+        let desired = |name: &str, cpu: &str| json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
+        let allocated = |name: &str, cpu: &str| json!({"name": name, "allocatedResources": {"cpu": cpu}});
+        for (cpu, reason, expected) in
+            [("3", "Deferred", 4000), ("99", "Deferred", 100_000), ("99", "Infeasible", 4000)]
+        {
+            let pod = json!({
+                "spec": {"containers": [desired("a", "1"), desired("b", cpu)]},
+                "status": {
+                    "containerStatuses": [allocated("a", "3"), allocated("b", "1")],
+                    "conditions": [{"type": "PodResizePending", "reason": reason}],
+                },
+            });
+            let PodView { spec, status } = kybern_json::from_value(pod).unwrap();
+            assert_eq!(requests(&spec, &status)[CPU], expected, "{cpu} {reason}");
+        }
     }
 
     #[test]
