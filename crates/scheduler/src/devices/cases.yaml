@@ -62,7 +62,7 @@
     - {requests: [*six], want: r0=n1(6G)}
     - {requests: [*six], want: cannot allocate all claims}
     - {requests: [{capacity: {requests: {d.io/rate: 4G}}}], want: r0=n0(4G)}
-    - {requests: [{allocationMode: All, capacity: {requests: {rate: 4G}}}], want: r0=n1(4G)}
+    - {requests: [{allocationMode: All, capacity: {requests: {rate: 4G}}}], want: cannot allocate all claims}
 - name: without a request or a policy, a share is the whole capacity
   slices: *nics
   pods: [{requests: [{}, {}], want: r0=n0(10G) r1=n1(10G)}]

@@ -283,13 +283,10 @@ impl<'a> Search<'a, '_> {
         Ok(false)
     }
 
-    /// Chooses each matching device, and returns false if one of them is not available. As in Kubernetes, a device does
-    /// not count as a match if allocated claims have left too little of its capacity.
+    /// Chooses each matching device, and returns false if one of them is not available.
     fn push_all_matches(&mut self, alternative: &'a Alternative) -> Result<bool, String> {
-        let allocator = self.allocator;
-        let is_left = |(index, amount): &Charge| *amount <= allocator.inventory.balances[*index];
         for choice in self.devices.iter().map(|device| Choice { alternative, device: *device }) {
-            if !allocator.matches(choice)? || !self.capacity_charges(choice).iter().all(is_left) {
+            if !self.allocator.matches(choice)? {
                 continue;
             }
             if self.room_for(alternative) == 0 || !self.is_free(choice)? || !self.fits(choice)? {
