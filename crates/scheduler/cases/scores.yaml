@@ -115,8 +115,12 @@
             - {weight: 5, preference: {matchExpressions: [{key: net, operator: In, values: [fast]}]}}
   chosen: [b]
 - name: a node that already has a large image wins
-  nodes:
+  nodes: &image_on_b
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}, images: [{names: [web:1], sizeBytes: 900000000}]}}
   pod: {metadata: {name: p}, spec: {containers: [{image: "web:1"}]}}
+  chosen: [b]
+- name: the image of a volume counts too
+  nodes: *image_on_b
+  pod: {metadata: {name: p}, spec: {containers: [{image: "other:1"}], volumes: [{image: {reference: "web:1"}}]}}
   chosen: [b]

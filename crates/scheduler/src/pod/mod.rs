@@ -176,9 +176,11 @@ pub(crate) fn scheduler_name_if_unassigned(metadata: &ObjectMeta) -> Option<&str
     if is_unassigned { selectable_field(metadata, "spec.schedulerName") } else { None }
 }
 
-/// Returns the images of a pod's containers, with their tags.
+/// Returns the images of a pod's containers and volumes, with their tags.
 fn images(spec: &Spec) -> Vec<SmolStr> {
-    spec.init_containers.iter().chain(&spec.containers).map(|c| with_default_tag(&c.image)).collect()
+    let of_containers = spec.init_containers.iter().chain(&spec.containers).map(|c| c.image.as_str());
+    let of_volumes = spec.volumes.iter().filter_map(|volume| volume.image.as_ref()?["reference"].as_str());
+    of_containers.chain(of_volumes).map(with_default_tag).collect()
 }
 
 fn spread_constraints(spec: &Spec, metadata: &ObjectMeta) -> Vec<SpreadConstraint> {
@@ -241,9 +243,9 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Box<[ResourceClaimRef]
 }
 
 /// Adds the tag `latest` to an image without a tag.
-fn with_default_tag(image: &SmolStr) -> SmolStr {
+fn with_default_tag(image: &str) -> SmolStr {
     // A colon before the last slash belongs to the registry's port. `None` compares as less than any position.
-    if image.rfind(':') > image.rfind('/') { image.clone() } else { format!("{image}:latest").into() }
+    if image.rfind(':') > image.rfind('/') { image.into() } else { format!("{image}:latest").into() }
 }
 
 #[cfg(test)]

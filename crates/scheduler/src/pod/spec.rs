@@ -118,6 +118,7 @@ pub(super) struct PodVolume {
     pub(super) name: SmolStr,
     pub(super) persistent_volume_claim: Option<ClaimSource>,
     pub(super) ephemeral: Option<Value>,
+    pub(super) image: Option<Value>,
     pub(super) gce_persistent_disk: Option<Value>,
     pub(super) aws_elastic_block_store: Option<Value>,
     pub(super) iscsi: Option<Value>,
