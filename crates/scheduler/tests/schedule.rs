@@ -512,6 +512,17 @@ async fn a_failed_binding_sets_no_condition_on_a_pod_that_was_bound_after_all() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_report_does_not_mark_a_bound_pod_as_unschedulable() {
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(0) })
+    });
+    cluster.create_pod("bound-late", "1").await;
+    cluster.wait_until_idle().await;
+    let pod = cluster.pod_json("bound-late");
+    assert_eq!((&pod["spec"]["nodeName"], &pod["status"]), (&json!("a"), &Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_binding_panics() {
     let cluster = Cluster::start_with_transport(Settings::default(), |api| {
         Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(1) })

@@ -31,7 +31,7 @@ impl Binder {
         revision: u64,
         timeout: Duration,
     ) -> Result<(), Status> {
-        self.patch_status(pod, kybern_json::Map::from_iter([("nominatedNodeName".to_owned(), json!(node))])).await;
+        self.patch_while_pending(pod, |_| Some(json!({"nominatedNodeName": node}))).await;
         let message = format!("waiting for binding conditions for device on node {node}");
         self.record_event(pod, NORMAL_EVENT, "BindingConditionsPending", message);
         let node_key = NamespacedName::new("", node.clone());

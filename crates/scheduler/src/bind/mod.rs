@@ -210,36 +210,27 @@ impl Binder {
     /// is left unchanged; an empty name clears it. Only the status fields that differ are patched.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
         self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
-        let mut status = kybern_json::Map::new();
-        if let Some(condition) = self.not_scheduled_condition(pod, "Unschedulable", message) {
-            status.insert("conditions".into(), json!([condition]));
-        }
-        if let Some(node) = nominated_node.filter(|n| **n != pod.nominated_node) {
-            status.insert("nominatedNodeName".into(), if node.is_empty() { Value::Null } else { json!(node) });
-        }
-        self.patch_status(pod, status).await;
+        self.patch_while_pending(pod, |current| {
+            let mut status = kybern_json::Map::new();
+            if let Some(condition) = self.not_scheduled_condition(current, "Unschedulable", message) {
+                status.insert("conditions".into(), json!([condition]));
+            }
+            if let Some(node) = nominated_node.filter(|n| **n != current.nominated_node) {
+                status.insert("nominatedNodeName".into(), if node.is_empty() { Value::Null } else { json!(node) });
+            }
+            (!status.is_empty()).then_some(Value::Object(status))
+        })
+        .await;
     }
 
     /// Reports a failed binding in an event and, if the pod is still pending, in its PodScheduled condition.
     async fn report_binding_failure(&self, pod: &PodInfo, message: &str) {
         self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
-        if let Err(status) = self.set_scheduler_error(pod, message).await {
-            tracing::debug!(pod = %pod.name.name, error = %status, "cannot update the pod's status");
-        }
-    }
-
-    /// Sets PodScheduled to False with the reason SchedulerError. A binding that returned an error may have been
-    /// applied, or may still be, so the patch is conditional on a version of the pod that is not bound.
-    async fn set_scheduler_error(&self, pod: &PodInfo, message: &str) -> Result<(), Status> {
-        let stored_pod = self.writer.transport().get(&self.pod_resource, &pod.name.namespace, &pod.name.name).await?;
-        let pending_pod = PodInfo::read(&stored_pod).ok().filter(|p| p.uid == pod.uid && p.needs_scheduling());
-        let Some(condition) = pending_pod.and_then(|p| self.not_scheduled_condition(&p, "SchedulerError", message))
-        else {
-            return Ok(());
-        };
-        let metadata = json!({"uid": pod.uid, "resourceVersion": stored_pod.revision.to_string()});
-        let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
-        self.writer.patch(self.pod_path(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ())
+        self.patch_while_pending(pod, |current| {
+            let condition = self.not_scheduled_condition(current, "SchedulerError", message)?;
+            Some(json!({"conditions": [condition]}))
+        })
+        .await;
     }
 
     /// Returns the condition PodScheduled=False for a patch, or `None` if the pod already has it with this message.
@@ -259,17 +250,33 @@ impl Binder {
 
     /// Clears a pod's nomination.
     pub(crate) async fn clear_nomination(&self, pod: &PodInfo) {
-        self.patch_status(pod, kybern_json::Map::from_iter([("nominatedNodeName".to_owned(), Value::Null)])).await;
+        self.patch_while_pending(pod, |_| Some(json!({"nominatedNodeName": null}))).await;
     }
 
-    async fn patch_status(&self, pod: &PodInfo, status: kybern_json::Map) {
-        if status.is_empty() {
-            return;
+    /// Patches the status of a pod unless it has been bound. A later binding can overtake a report, and a binding that
+    /// returned an error may still be applied.
+    async fn patch_while_pending(&self, pod: &PodInfo, status_for: impl Fn(&PodInfo) -> Option<Value> + Sync) {
+        const MAX_ATTEMPTS: usize = 5;
+        for _ in 0..MAX_ATTEMPTS {
+            let Err(error) = self.try_patch_while_pending(pod, &status_for).await else { return };
+            tracing::debug!(pod = %pod.name.name, %error, "cannot update the pod's status");
+            if error.reason != Reason::Conflict {
+                return;
+            }
         }
-        let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
-        if let Err(status) = self.writer.patch(self.pod_path(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await {
-            tracing::debug!(pod = %pod.name.name, error = %status, "cannot update the pod's status");
-        }
+    }
+
+    async fn try_patch_while_pending(
+        &self,
+        pod: &PodInfo,
+        status_for: &(dyn Fn(&PodInfo) -> Option<Value> + Sync),
+    ) -> Result<(), Status> {
+        let stored_pod = self.writer.transport().get(&self.pod_resource, &pod.name.namespace, &pod.name.name).await?;
+        let pending_pod = PodInfo::read(&stored_pod).ok().filter(|p| p.uid == pod.uid && p.needs_scheduling());
+        let Some(status) = pending_pod.as_ref().and_then(status_for) else { return Ok(()) };
+        let metadata = json!({"uid": pod.uid, "resourceVersion": stored_pod.revision.to_string()});
+        let patch = json!({"metadata": metadata, "status": status});
+        self.writer.patch(self.pod_path(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(drop)
     }
 
     fn condition(&self, pod: &PodInfo, (condition_type, status): (&str, &str), reason: &str, message: &str) -> Value {
