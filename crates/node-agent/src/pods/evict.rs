@@ -51,7 +51,7 @@ pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     {
         return evicted(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
-    for container in &spec.containers {
+    for (container, _) in spec::non_ephemeral_containers(spec).filter(|(_, ty)| *ty != spec::ContainerType::Init) {
         let size = usage.containers.get(&container.name).copied().unwrap_or(0);
         let limit = resources::limit(container, EPHEMERAL_STORAGE);
         if let Some(limit) = limit.filter(|l| !l.is_zero() && size > l.value()) {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn sidecar_limits_count_towards_the_pod_limit() {
+    fn sidecar_limits_are_enforced_and_count_towards_the_pod_limit() {
         let limited = |limit: &str| json!({"limits": {EPHEMERAL_STORAGE: limit}});
         let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": {
             "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": limited("800")}],
@@ -121,7 +121,7 @@ mod tests {
         .unwrap();
         let sidecar_usage =
             |size: i64| DiskUsage { containers: [("s".to_owned(), size)].into(), ..DiskUsage::default() };
-        assert_eq!(limit_violation(&pod, &sidecar_usage(1000)), None);
-        assert!(limit_violation(&pod, &sidecar_usage(1001)).is_some_and(|eviction| !eviction.disruption));
+        assert_eq!(limit_violation(&pod, &sidecar_usage(800)), None);
+        assert!(limit_violation(&pod, &sidecar_usage(801)).is_some_and(|eviction| !eviction.disruption));
     }
 }
