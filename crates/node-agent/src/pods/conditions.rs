@@ -25,9 +25,6 @@ pub(super) fn conditions(
 ) -> Vec<PodCondition> {
     let sidecars = spec::sidecar_names(spec);
     let is_sidecar = |s: &&ContainerStatus| sidecars.contains(&s.name.as_str());
-    let is_sandbox_ready = !ctx.finished
-        && !ctx.waits_for_volumes
-        && ctx.observed.sandbox.as_ref().is_some_and(|s| s.ready && (ctx.host_network || !s.ips.is_empty()));
     let uninitialized: Vec<&str> = init
         .iter()
         .filter(|s| if is_sidecar(s) { s.started != Some(true) } else { !s.ready })
@@ -53,7 +50,7 @@ pub(super) fn conditions(
     let ready = containers_ready.clone().and_then(|()| check_readiness_gates(spec, old));
     let mut conditions = old.conditions.clone().unwrap_or_default();
     let results: [(&str, ConditionResult); 5] = [
-        ("PodReadyToStartContainers", if is_sandbox_ready { Ok(()) } else { Err(("", String::new())) }),
+        ("PodReadyToStartContainers", check_sandbox(ctx)),
         ("Initialized", initialized),
         ("Ready", ready),
         ("ContainersReady", containers_ready),
@@ -85,6 +82,18 @@ pub(super) fn conditions(
     );
     conditions.sort_by_key(|c| CONDITION_ORDER.iter().position(|condition_type| *condition_type == c.type_));
     conditions
+}
+
+fn check_sandbox(ctx: &StatusContext<'_>) -> ConditionResult {
+    let message = match &ctx.observed.sandbox {
+        // The removal of a finished pod's sandbox must not cause another status update.
+        _ if ctx.finished => "pod sandbox is not ready",
+        None => "no pod sandbox exists",
+        Some(sandbox) if !sandbox.ready || ctx.waits_for_volumes => "pod sandbox is not ready",
+        Some(sandbox) if sandbox.ips.is_empty() && !ctx.host_network => "pod sandbox has no IP address",
+        Some(_) => return Ok(()),
+    };
+    Err(("PodSandboxNotReady", message.to_owned()))
 }
 
 /// Sets the `AllContainersRestarting` condition.

@@ -388,7 +388,7 @@ async fn ensure_image(
     policy: Option<&str>,
 ) -> std::result::Result<(pb::Image, Option<PulledImage>), StartError> {
     let context = worker.context.clone();
-    let keyring = keyring(worker, pod);
+    let (keyring, missing_secrets) = keyring(worker, pod);
     let request = PullRequest {
         pod_uid: &worker.involved_object.uid,
         image: reference,
@@ -409,6 +409,9 @@ async fn ensure_image(
             (WaitingReason::default(), None)
         }
         ImageReadiness::Waiting { reason, message, retry_at } => {
+            if reason == "ErrImagePull" && !missing_secrets.is_empty() {
+                report_missing_pull_secrets(worker, &missing_secrets);
+            }
             // Check again soon, so that `ErrImagePull` turns into `ImagePullBackOff`.
             let soon = context.clock.now() + RETRY_DELAY;
             let retry_at = if reason == "ErrImagePull" { retry_at.map(|at| at.min(soon)) } else { retry_at };
@@ -418,9 +421,8 @@ async fn ensure_image(
     Err(StartError::WaitingForImage { waiting_reason, retry_at, image: reference.to_owned() })
 }
 
-/// Returns the credentials in the pod's imagePullSecrets. Missing or unreadable Secrets cause an event and are
-/// skipped.
-fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
+/// Returns the credentials in the pod's imagePullSecrets, and the names of those that are missing or unreadable.
+fn keyring(worker: &PodWorker, pod: &Pod) -> (Keyring, Vec<String>) {
     let mut keyring = Keyring::default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut missing_secrets = Vec::new();
@@ -435,14 +437,15 @@ fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
             }
         }
     }
-    if !missing_secrets.is_empty() {
-        let message = format!(
-            "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-            missing_secrets.join(", ")
-        );
-        worker.context.events.warn(&worker.involved_object, "FailedToRetrieveImagePullSecret", message);
-    }
-    keyring
+    (keyring, missing_secrets)
+}
+
+fn report_missing_pull_secrets(worker: &PodWorker, names: &[String]) {
+    let message = format!(
+        "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+        names.join(", ")
+    );
+    worker.context.events.warn(&worker.involved_object, "FailedToRetrieveImagePullSecret", message);
 }
 
 fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {

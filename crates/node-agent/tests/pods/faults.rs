@@ -174,7 +174,10 @@ fn a_pull_error_stays_in_the_status_during_retries() {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
         let unpullable_container = json!({ "name": "main", "image": "test.local/none:1" });
-        api.put("pods", pod("p", json!({ "containers": [unpullable_container] })));
+        api.put(
+            "pods",
+            pod("p", json!({ "containers": [unpullable_container], "imagePullSecrets": [{ "name": "gone" }] })),
+        );
         let main = container("main", LOOP_SCRIPT, json!({}));
         let with_init = json!({ "initContainers": [unpullable_container], "containers": [main] });
         api.put("pods", pod("init", with_init));
@@ -191,6 +194,7 @@ fn a_pull_error_stays_in_the_status_during_retries() {
             assert_eq!(reasons[..2], [initial_reason.to_owned(), "ErrImagePull".to_owned()], "{name}: {reasons:?}");
             assert!(!reasons[1..].iter().any(|r| r == initial_reason), "{name}: {reasons:?}");
         }
+        assert!(api.wait_for_event("p", "FailedToRetrieveImagePullSecret").await.contains("(gone)"));
         delete_pods(&api, &["p", "init"]).await;
         node.stop().await;
     });

@@ -10,6 +10,8 @@
     condition Initialized: "True"
     condition PodScheduled: "True"
     condition PodReadyToStartContainers: "False"
+    /conditions/0/reason: PodSandboxNotReady
+    /conditions/0/message: no pod sandbox exists
 
 - name: a started container without probes is ready
   pod: *one
