@@ -325,7 +325,7 @@ impl Server {
                 }
             })
         };
-        let (api, last_snapshot_time) = (self.transport, self.last_snapshot_time);
+        let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
             run_snapshots(source.clone(), api.clone(), last_snapshot_time.clone(), settings.clone(), stop)
@@ -348,7 +348,12 @@ impl Server {
             .webhook
             .map(|webhook| supervise::spawn("audit-webhook", &stop, move |stop| webhook.clone().run(stop)));
         tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
-        let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;
+        let result = tokio::select! {
+            biased;
+            () = stop.cancelled() => Ok(()),
+            reason = self.store.wait_for_damage() => Err(anyhow!(reason)),
+            error = level::wait_until_unsupported(&*self.transport) => Err(error),
+        };
         stop.cancel();
         for task in started_tasks
             .into_iter()
@@ -367,7 +372,7 @@ impl Server {
         if let Some(vip_task) = vip_task {
             vip_task.await.ok();
         }
-        damage.map_or(Ok(()), |reason| Err(anyhow!(reason)))
+        result
     }
 }
 

@@ -8,11 +8,13 @@ use kybern_api::error::Reason;
 use kybern_api::feature_level::{self, DEFAULT_BINDING_PREFIX, FIELD, NAME, NAMESPACE};
 use kybern_client::transport::{APPLY_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::json;
+use std::time::Duration;
 
 /// The level from which only the hashes of server join tokens are stored.
 pub const HASHED_SERVER_TOKENS: u32 = 2;
 /// The highest level that this version supports.
 pub const MAX_SUPPORTED_LEVEL: u32 = HASHED_SERVER_TOKENS;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 fn secrets() -> Resource {
     Resource::new("", "v1", "secrets")
@@ -78,12 +80,23 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
 /// # Errors
 /// Fails if the cluster has agreed on a higher level.
 pub async fn check_cluster_level(api: &dyn Transport) -> Result<()> {
-    // A failure to read the level must not stop the server, so assume that the level is supported.
+    // A failure to read the level must not stop the server. `wait_until_unsupported` repeats the check.
     let agreed_level = load(api).await.unwrap_or_else(|error| {
         tracing::warn!("{error:#}");
         MAX_SUPPORTED_LEVEL
     });
     check_supported(agreed_level)
+}
+
+/// Waits until the level can be read, which needs a quorum. Returns only if this version does not support it.
+pub async fn wait_until_unsupported(api: &dyn Transport) -> anyhow::Error {
+    loop {
+        match load(api).await.map(check_supported) {
+            Ok(Ok(())) => return std::future::pending().await,
+            Ok(Err(error)) => return error,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+        }
+    }
 }
 
 /// Checks that this version supports a cluster's feature level.
@@ -117,5 +130,17 @@ mod tests {
         }
         let error = check_cluster_level(api.as_ref()).await.unwrap_err().to_string();
         assert!(error.contains("install a newer version"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_level_that_is_unreadable_at_first_is_checked_later() {
+        let server = TestServer::start().await;
+        let api = server.admin();
+        let secret = json!({"metadata": {"name": NAME}});
+        assert_eq!(server.call("POST", &format!("/api/v1/namespaces/{NAMESPACE}/secrets"), &secret).await.code, 201);
+        let mut check = std::pin::pin!(wait_until_unsupported(api.as_ref()));
+        assert!(tokio::time::timeout(RETRY_INTERVAL / 10, &mut check).await.is_err());
+        raise(api.as_ref(), MAX_SUPPORTED_LEVEL + 1).await.unwrap();
+        assert!(check.await.to_string().contains("install a newer version"));
     }
 }
