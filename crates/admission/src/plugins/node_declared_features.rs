@@ -11,7 +11,7 @@ use kybern_json::Value;
 /// Takes the old and the new pod, and returns true if the update needs the feature.
 type FeaturePredicate = fn(&Value, &Value) -> bool;
 
-/// The node features in Kubernetes v1.36 that a pod update can need.
+/// The node features that a pod update can need.
 const FEATURES: [(&str, FeaturePredicate); 3] = [
     ("GuaranteedQoSPodCPUResize", resizes_guaranteed_cpu),
     ("InPlacePodLevelResourcesVerticalScaling", resizes_pod_level_resources),

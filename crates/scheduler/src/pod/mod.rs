@@ -192,7 +192,7 @@ fn find_condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &st
     conditions.iter().find(|c| c.kind == kind && c.status == status)
 }
 
-/// Returns the features that the pod's node must have declared. The other declared features in Kubernetes v1.36 only
+/// Returns the features that the pod's node must have declared. The other declared features only
 /// affect updates to running pods, and are checked during admission.
 fn required_features(spec: &Spec) -> Vec<&'static str> {
     let mut rules = spec.init_containers.iter().chain(&spec.containers).flat_map(|c| &c.restart_policy_rules);

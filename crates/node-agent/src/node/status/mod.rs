@@ -52,8 +52,8 @@ const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/contro
 /// The feature that allows resizing the CPU resources of Guaranteed pods. The CPU manager's static policy does not
 /// support it.
 const GUARANTEED_CPU_RESIZE: &str = "GuaranteedQoSPodCPUResize";
-/// The agent's `status.declaredFeatures`: features that kubelets declare in Kubernetes 1.36 because older kubelets lack
-/// them. Sorted, as the API requires.
+/// The agent's `status.declaredFeatures`: features that kubelets declare because older kubelets lack them.
+/// Sorted, as the API requires.
 const DECLARED_FEATURES: [&str; 4] = [
     GUARANTEED_CPU_RESIZE,
     "InPlacePodLevelResourcesVerticalScaling",
