@@ -30,10 +30,8 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     owner: &'a Object,
     matches: impl Fn(&Object) -> bool,
 ) -> (Vec<&'a Item>, Plan) {
-    let store = view.of::<K>();
-    let mut plan = Plan::none();
-    let mut controlled_items = Vec::new();
-    for item in store.owned_by(&owner.metadata.uid) {
+    let (mut controlled_items, mut releases) = (Vec::new(), Vec::new());
+    for item in owned_in_namespace::<K>(view, owner) {
         if item.object.metadata.controller().is_none_or(|c| c.uid != owner.metadata.uid) {
             continue;
         }
@@ -48,18 +46,25 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
                 .filter(|o| o.uid != owner.metadata.uid)
                 .map(owner_reference)
                 .collect();
-            plan.add_action(set_owners::<K>(&item.object, other_owners));
+            releases.push(set_owners::<K>(&item.object, other_owners));
         }
     }
     let adoptions = adopt_orphans::<K, O>(view, owner, matches);
+    let mut plan = Plan::none();
     if !adoptions.is_empty() {
         plan.require(Precondition::Alive {
             object: ObjectRef::typed::<O>(owner.metadata.namespace.clone(), owner.metadata.name.clone()),
             uid: owner.metadata.uid.clone(),
         });
-        adoptions.into_iter().for_each(|action| plan.add_action(action));
+        plan.add_batch(adoptions);
     }
-    (controlled_items, plan)
+    (controlled_items, Plan::independent([Plan::batch(releases), plan]))
+}
+
+/// Returns the objects of kind `K` that name `owner` as an owner. References from other namespaces are invalid.
+pub(crate) fn owned_in_namespace<'a, K: Kind>(view: &'a View, owner: &'a Object) -> impl Iterator<Item = &'a Item> {
+    let owned = view.of::<K>().owned_by(&owner.metadata.uid);
+    owned.filter(move |item| item.object.metadata.namespace == owner.metadata.namespace)
 }
 
 fn adopt_orphans<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object) -> bool) -> Vec<Action> {
@@ -70,8 +75,8 @@ fn adopt_orphans<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn
     orphans
         .filter(|item| item.object.metadata.deletion_timestamp.is_none() && matches(&item.object))
         .map(|item| {
-            let mut owners: Vec<OwnerReference> =
-                item.object.metadata.owner_references.iter().map(owner_reference).collect();
+            let others = item.object.metadata.owner_references.iter().filter(|o| o.uid != owner.metadata.uid);
+            let mut owners: Vec<OwnerReference> = others.map(owner_reference).collect();
             owners.push(controller_reference::<O>(owner));
             set_owners::<K>(&item.object, owners)
         })

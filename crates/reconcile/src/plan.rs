@@ -1,4 +1,8 @@
 //! A plan: the steps that reconcile a key (usually one object), and when to compute the next plan for that key.
+//!
+//! A step depends on the steps before it: it runs only if they have succeeded. Any write can be rejected for good, by a
+//! quota or a policy, so work that does not need the earlier steps belongs in a [batch](Plan::add_batch), in
+//! [groups](Plan::add_groups) or in [independent parts](Plan::independent).
 
 use crate::Error;
 use crate::memory::Memory;
@@ -147,6 +151,13 @@ pub enum Precondition {
         /// The object's UID.
         uid: SmolStr,
     },
+    /// The object is as the view shows it.
+    Current {
+        /// The object.
+        object: ObjectRef,
+        /// The object's revision, or `None` if it does not exist.
+        revision: Option<u64>,
+    },
     /// These collections are empty in this namespace.
     Empty {
         /// The collections.
@@ -165,15 +176,20 @@ pub enum Precondition {
     },
 }
 
-/// A step of a plan. If a step fails, the plan ends, and the key is retried after a backoff.
+/// A step of a plan. If any part of a step fails, the steps after it are skipped, and the key is retried after a
+/// backoff.
 #[expect(clippy::large_enum_variant, reason = "plans are short and short-lived, so boxing has no benefit")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlanStep {
     /// A single action.
     Action(Action),
-    /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and a failure ends the batch. If
-    /// every action would fail with the same error, only the first is therefore attempted.
+    /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and fail independently. Only a
+    /// failed creation ends the batch, like Kubernetes' slow start: a quota would reject the other objects too.
     Batch(Vec<Action>),
+    /// A batch of groups. The actions in a group run in order, until one fails.
+    Groups(Vec<Vec<Action>>),
+    /// Lists of steps. They run one after the other, each whether or not the earlier ones have failed.
+    Independent(Vec<Vec<PlanStep>>),
     /// Groups of actions, where each group replaces one failed object. The actions in a group run in order. The
     /// runtime's rate limit determines how many groups run now; the key is planned again later for the remaining
     /// groups.
@@ -214,6 +230,32 @@ impl Plan {
     pub fn remembering<T: Any + Debug + Default + PartialEq + Send + Sync>(value: T) -> Self {
         Self { steps: vec![PlanStep::Remember(Memory::new(value))], ..Self::default() }
     }
+    /// Returns a plan whose parts fail independently. Steps that are appended later depend on all of them.
+    pub fn independent(parts: impl IntoIterator<Item = Self>) -> Self {
+        let (mut plan, mut lists) = (Self::none(), Vec::new());
+        for part in parts {
+            if let Some(delay) = part.requeue {
+                plan.requeue_after(delay);
+            }
+            if !part.steps.is_empty() {
+                lists.push(part.steps);
+            }
+        }
+        plan.steps = if lists.len() > 1 { vec![PlanStep::Independent(lists)] } else { lists.pop().unwrap_or_default() };
+        plan
+    }
+    /// Returns a plan with at most one action.
+    pub fn action(action: impl Into<Option<Action>>) -> Self {
+        let mut plan = Self::none();
+        plan.add_action(action);
+        plan
+    }
+    /// Returns a plan with one batch.
+    pub fn batch(actions: Vec<Action>) -> Self {
+        let mut plan = Self::none();
+        plan.add_batch(actions);
+        plan
+    }
     /// Appends an action.
     pub fn add_action(&mut self, action: impl Into<Option<Action>>) {
         self.steps.extend(action.into().map(PlanStep::Action));
@@ -222,6 +264,12 @@ impl Plan {
     pub fn add_batch(&mut self, actions: Vec<Action>) {
         if !actions.is_empty() {
             self.steps.push(PlanStep::Batch(actions));
+        }
+    }
+    /// Appends a batch of groups, each with actions that depend on each other.
+    pub fn add_groups(&mut self, groups: Vec<Vec<Action>>) {
+        if !groups.is_empty() {
+            self.steps.push(PlanStep::Groups(groups));
         }
     }
     /// Appends replacements of failed objects.
@@ -245,7 +293,7 @@ impl Plan {
     }
     /// Returns the key's memory after all steps have succeeded.
     pub fn memory(&self) -> Memory {
-        let last = self.steps.iter().rev().find_map(|step| match step {
+        let last = self.flat_steps().into_iter().rev().find_map(|step| match step {
             PlanStep::Remember(memory) => Some(memory),
             _ => None,
         });
@@ -267,9 +315,32 @@ impl Plan {
             self.requeue_after(delay);
         }
     }
+    /// Returns the steps in execution order, with each [`PlanStep::Independent`] replaced by its contents.
+    pub fn flat_steps(&self) -> Vec<&PlanStep> {
+        let mut flat = Vec::new();
+        let mut remaining: Vec<&PlanStep> = self.steps.iter().rev().collect();
+        while let Some(step) = remaining.pop() {
+            match step {
+                PlanStep::Independent(lists) => remaining.extend(lists.iter().flatten().rev()),
+                step => flat.push(step),
+            }
+        }
+        flat
+    }
+    /// Keeps those of the [flat steps](Plan::flat_steps) for which `keep` returns true. It may also change them.
+    pub fn retain_steps(&mut self, mut keep: impl FnMut(&mut PlanStep) -> bool) {
+        fn retain(steps: &mut Vec<PlanStep>, keep: &mut dyn FnMut(&mut PlanStep) -> bool) {
+            steps.retain_mut(|step| {
+                let PlanStep::Independent(lists) = step else { return keep(step) };
+                lists.iter_mut().for_each(|list| retain(list, keep));
+                true
+            });
+        }
+        retain(&mut self.steps, &mut keep);
+    }
     /// Returns true if the plan has no steps, or only remembers a value.
     pub fn is_empty(&self) -> bool {
-        self.steps.iter().all(|step| matches!(step, PlanStep::Remember(_)))
+        self.flat_steps().into_iter().all(|step| matches!(step, PlanStep::Remember(_)))
     }
     /// Returns true if the plan writes Secrets, whose contents must not be logged.
     pub(crate) fn writes_secrets(&self) -> bool {
@@ -279,11 +350,11 @@ impl Plan {
             }
             Action::Delete { .. } | Action::Event(_) | Action::EventFrom(..) => false,
         };
-        self.steps.iter().any(|step| match step {
+        self.flat_steps().into_iter().any(|step| match step {
             PlanStep::Action(action) => writes_secret(action),
             PlanStep::Batch(actions) => actions.iter().any(writes_secret),
-            PlanStep::Replace(_, groups) => groups.iter().flatten().any(writes_secret),
-            PlanStep::Require(_) | PlanStep::Remember(_) => false,
+            PlanStep::Groups(groups) | PlanStep::Replace(_, groups) => groups.iter().flatten().any(writes_secret),
+            PlanStep::Independent(_) | PlanStep::Require(_) | PlanStep::Remember(_) => false,
         })
     }
 }
@@ -388,19 +459,18 @@ pub fn time_after(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
     whole_seconds(now).saturating_add(delay).unwrap_or(jiff::Timestamp::MAX)
 }
 
-/// Returns the plan as plain data, for test cases and trace logs. Omits remembered values.
+/// Returns the plan's flat steps as plain data, for test cases and trace logs. Omits remembered values.
 pub fn describe(plan: &Plan) -> Value {
     let mut steps: Vec<Value> = plan
-        .steps
-        .iter()
+        .flat_steps()
+        .into_iter()
         .map(|step| match step {
-            PlanStep::Remember(_) => Value::Null,
+            PlanStep::Independent(_) | PlanStep::Remember(_) => Value::Null,
             PlanStep::Action(action) => describe_action(action),
             PlanStep::Batch(actions) => json!({"batch": actions.iter().map(describe_action).collect::<Vec<_>>()}),
-            PlanStep::Replace(_, groups) => {
-                let groups = groups.iter().map(|group| group.iter().map(describe_action).collect::<Vec<_>>());
-                json!({"replace": groups.collect::<Vec<_>>()})
-            }
+            PlanStep::Groups(groups) => json!({"groups": describe_groups(groups)}),
+            PlanStep::Replace(_, groups) => json!({"replace": describe_groups(groups)}),
+            PlanStep::Require(Precondition::Current { object, .. }) => json!({"require-current": object.to_string()}),
             PlanStep::Require(Precondition::Absent { object, uid }) => {
                 json!({"require-absent": format!("{object} {uid}").trim_end()})
             }
@@ -421,6 +491,10 @@ pub fn describe(plan: &Plan) -> Value {
         steps.push(json!({"requeue": delay.as_secs_f64()}));
     }
     Value::Array(steps)
+}
+
+fn describe_groups(groups: &[Vec<Action>]) -> Vec<Vec<Value>> {
+    groups.iter().map(|group| group.iter().map(describe_action).collect()).collect()
 }
 
 fn describe_action(action: &Action) -> Value {

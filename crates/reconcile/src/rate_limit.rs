@@ -109,7 +109,7 @@ impl ReplacementLimiter {
     /// Removes from `plan` the replacements that are not allowed yet, and requeues the key so that they run later.
     /// Returns true if any were removed.
     pub(crate) fn postpone_excess(&self, key: &Key, plan: &mut Plan) -> bool {
-        if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {
+        if !plan.flat_steps().into_iter().any(|step| matches!(step, PlanStep::Replace(..))) {
             return false;
         }
         let mut state = self.0.lock();
@@ -119,7 +119,7 @@ impl ReplacementLimiter {
         let (next_allowed_at, tokens) =
             (state.series_by_key.get(key).map(|s| s.next_allowed_at()), state.bucket.available_tokens(now));
         let mut remaining_tokens = tokens.min(MAX_REPLACEMENTS_PER_PLAN);
-        plan.steps.retain_mut(|step| {
+        plan.retain_steps(|step| {
             let PlanStep::Replace(replacement_backoff, groups) = step else { return true };
             let has_per_key_backoff = *replacement_backoff == ReplacementBackoff::PerKey;
             if let Some(next_allowed_at) = next_allowed_at.filter(|at| has_per_key_backoff && *at > now) {

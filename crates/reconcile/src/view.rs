@@ -123,6 +123,14 @@ impl PlanContext<'_> {
     pub fn time(&self) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::Time {
         k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(whole_seconds(self.now))
     }
+    /// After a failure, lets an arbitrary candidate go first. Use this if a plan attempts only the first candidates, so
+    /// that one whose write is always rejected does not block the others.
+    pub fn rotate_after_failure<T>(&self, candidates: &mut [T]) {
+        if self.failure.is_some() && !candidates.is_empty() {
+            let distance = self.steady_now.subsec_microsecond().unsigned_abs() as usize % candidates.len();
+            candidates.rotate_left(distance);
+        }
+    }
 }
 
 /// Truncates a time to whole seconds.

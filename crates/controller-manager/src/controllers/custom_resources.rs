@@ -165,8 +165,7 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
                 item,
                 ("True", "InstanceDeletionInProgress", message),
             ));
-            plan.add_batch(deletions);
-            return Ok(plan);
+            return Ok(Plan::independent([plan, Plan::batch(deletions)]));
         }
         plan.require(Precondition::Empty { resources: vec![resource], namespace: SmolStr::default() });
     }

@@ -158,9 +158,10 @@ impl Sim {
     }
 
     async fn execute(&self, plan: Plan, check: Check<'_>) {
-        for step in plan.steps {
-            let single_steps = match step {
+        for step in plan.flat_steps() {
+            let single_steps = match step.clone() {
                 PlanStep::Batch(actions) => actions.into_iter().map(PlanStep::Action).collect(),
+                PlanStep::Groups(groups) => groups.into_iter().flatten().map(PlanStep::Action).collect(),
                 other => vec![other],
             };
             for step in single_steps {

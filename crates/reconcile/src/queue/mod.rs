@@ -194,8 +194,8 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
             }
         }
     }
-    /// Marks the processing of a key as finished. After a success, the key is queued again after `requeue_after`, if
-    /// set.
+    /// Marks the processing of a key as finished. The key is queued again after `requeue_after`, if set, or after its
+    /// backoff if it has failed and that is sooner.
     pub fn finish(&self, key: &K, result: WorkResult, requeue_after: Option<Duration>) {
         self.state.lock().finish(key, result, requeue_after, Instant::now());
         self.changed.notify_one();
@@ -280,7 +280,10 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
             self.histories.insert(key.clone(), history);
             if !retry_delay.is_zero() {
                 self.cancel_delay(key);
-                return self.enqueue_at(key.clone(), now + retry_delay);
+                // The backoff of one write must not postpone other work that is due, such as a CronJob's next run.
+                let timer = requeue_after.filter(|delay| has_failed && !delay.is_zero());
+                let delay = timer.map_or(retry_delay, |delay| retry_delay.min(delay.max(URGENT_RETRY)));
+                return self.enqueue_at(key.clone(), now + delay);
             }
         }
         if !causes.is_empty() || requeue_after.is_some_and(|delay| delay.is_zero()) {

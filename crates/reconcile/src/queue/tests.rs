@@ -153,3 +153,13 @@ async fn several_workers_share_the_keys() {
     keys.sort_unstable();
     assert_eq!(keys, [0, 1, 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backoff_does_not_postpone_the_timer_of_a_plan() {
+    let (queue, timer) = (WorkQueue::default(), Duration::from_secs(2));
+    queue.add("a");
+    for _ in 0..20 {
+        let key = tokio::time::timeout(timer * 2, queue.next()).await.expect("the timer");
+        queue.finish(&key, WorkResult::Failed(Vec::new()), Some(timer));
+    }
+}

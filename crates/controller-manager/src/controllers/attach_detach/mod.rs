@@ -160,7 +160,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
     // needs the volume elsewhere.
     if item.is_some() {
-        plan.add_batch(node.attach_volumes(volumes_to_attach, failures)?);
+        plan = Plan::independent([plan, Plan::batch(node.attach_volumes(volumes_to_attach, failures)?)]);
     }
     Ok(plan)
 }

@@ -27,7 +27,7 @@ pub(super) struct ChildJob<'a> {
 /// Returns all Jobs that a CronJob controls.
 pub(super) fn child_jobs<'a>(view: &'a View, cron_job: &'a Item) -> Result<Vec<ChildJob<'a>>, Error> {
     let uid = &cron_job.object.metadata.uid;
-    let owned = view.of::<Job>().owned_by(uid);
+    let owned = crate::controller_refs::owned_in_namespace::<Job>(view, &cron_job.object);
     let controlled = owned.filter(|i| i.object.metadata.controller().is_some_and(|c| c.uid == *uid));
     controlled.map(|item| Ok(ChildJob { item, job: decode(item)? })).collect()
 }

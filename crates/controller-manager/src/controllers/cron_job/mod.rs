@@ -53,7 +53,10 @@ struct CronJobSync<'a> {
     child_jobs: Vec<ChildJob<'a>>,
     status: CronJobStatus,
     events: Vec<EventRecord>,
-    actions: Vec<Action>,
+    /// Starts the Job that is due, after deleting those that it replaces.
+    start: Plan,
+    /// Deletes the finished Jobs beyond the history limits.
+    cleanup: Plan,
     /// Scheduled time of the Job that this reconciliation creates, if any.
     new_job_scheduled_time: Option<Timestamp>,
     requeue_at: Option<Timestamp>,
@@ -70,7 +73,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         child_jobs: child_jobs(context.view, item)?,
         status: cron_job.status.clone().unwrap_or_default(),
         events: Vec::new(),
-        actions: Vec::new(),
+        start: Plan::none(),
+        cleanup: Plan::none(),
         new_job_scheduled_time: None,
         requeue_at: None,
     };
@@ -210,13 +214,15 @@ impl<'a> CronJobSync<'a> {
             Some("Replace") => {
                 for job in self.status.active.take().unwrap_or_default() {
                     let (name, uid) = (job.name.unwrap_or_default(), job.uid.unwrap_or_default());
-                    self.delete_job(&name, uid);
+                    let deletion = self.delete_job(&name, uid);
+                    self.start.add_action(deletion);
                 }
             }
             _ => {}
         }
-        self.actions
-            .push(create(&self.build_job(name, cron_schedule.format_time(due.at)), Some(self.job_creation_events()))?);
+        let job = self.build_job(name, cron_schedule.format_time(due.at));
+        let creation = create(&job, Some(self.job_creation_events()))?;
+        self.start.add_action(creation);
         self.new_job_scheduled_time = Some(due.at);
         Ok(())
     }
@@ -245,7 +251,7 @@ impl<'a> CronJobSync<'a> {
         }
     }
 
-    fn delete_job(&mut self, name: &str, uid: String) {
+    fn delete_job(&self, name: &str, uid: String) -> Action {
         let options =
             DeleteOptions { uid: Some(uid), propagation: Some(Propagation::Background), ..DeleteOptions::default() };
         let events = OutcomeEvents {
@@ -258,30 +264,29 @@ impl<'a> CronJobSync<'a> {
             namespace: self.owner.metadata.namespace.clone(),
             resource: typed::resource::<Job>(),
         };
-        self.actions.push(Action::Delete { to, options, events: Some(events) });
+        Action::Delete { to, options, events: Some(events) }
     }
 
     fn cleanup_finished_jobs(&mut self) {
-        let excess_jobs: Vec<(String, String)> = jobs::jobs_over_limit(self.cron_job, &self.child_jobs)
-            .into_iter()
-            .map(|c| (c.name().to_owned(), c.uid().to_owned()))
-            .collect();
-        excess_jobs.into_iter().for_each(|(name, uid)| self.delete_job(&name, uid));
+        let excess_jobs = jobs::jobs_over_limit(self.cron_job, &self.child_jobs);
+        self.cleanup = Plan::batch(excess_jobs.iter().map(|c| self.delete_job(c.name(), c.uid().to_owned())).collect());
     }
 
-    /// Builds the plan. Normally, Jobs are created and deleted before the status is updated. If the previous plan
-    /// failed, the status is updated first, so that a Job that cannot be created does not block the update.
+    /// Builds the plan. Normally, the new Job is created before the status is updated. If the previous plan failed, it
+    /// comes last: the cleanup may free the quota that it needs. The cleanup depends on the status, because a finished
+    /// Job is the only other record that its time has been served.
     fn into_plan(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         if !previous_plan_failed {
-            self.actions.drain(..).for_each(|action| plan.add_action(action));
+            plan.extend(std::mem::take(&mut self.start));
             self.status.last_schedule_time = self.new_job_scheduled_time.map(Time).or(self.status.last_schedule_time);
         }
         let mut updated = self.cron_job.clone();
         updated.status = Some(self.status);
         plan.add_action(patch_object(self.cron_job, &updated, "status")?);
-        self.actions.into_iter().for_each(|action| plan.add_action(action));
         self.events.into_iter().for_each(|event| plan.add_event(event));
+        plan.extend(self.cleanup);
+        let mut plan = Plan::independent([plan, self.start]);
         if let Some(at) = self.requeue_at.and_then(|at| at.checked_add(REQUEUE_MARGIN).ok()) {
             plan.requeue_at(at, self.now);
         }

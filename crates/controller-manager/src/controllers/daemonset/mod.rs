@@ -116,7 +116,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let pods: Vec<OwnedPod<'_>> = owned_pods.into_iter().filter_map(OwnedPod::from_item).collect();
-    let node_pods = nodes::node_pods(context.view, &template, &pods)?;
+    let mut node_pods = nodes::node_pods(context.view, &template, &pods)?;
+    context.rotate_after_failure(&mut node_pods);
     DaemonSetSync { context, owner, set: &set, template: &template, pods, node_pods, hash, history: &history }.plan()
 }
 
@@ -146,17 +147,16 @@ struct DaemonSetSync<'a> {
 
 impl<'a> DaemonSetSync<'a> {
     fn plan(&self) -> Result<Plan, Error> {
-        let mut plan = Plan::none();
-        plan.add_action(update_status::<DaemonSet>(self.owner, self.set.status.as_ref(), &self.status())?);
-        plan.extend(self.dedup_revisions());
-        let node_pods_plan = self.plan_node_pods()?;
+        let status = Plan::action(update_status::<DaemonSet>(self.owner, self.set.status.as_ref(), &self.status())?);
+        let mut pod_changes = self.plan_node_pods()?;
         // A rolling update waits until no node lacks its pod or has one too many.
-        let is_in_sync = node_pods_plan.is_empty();
-        plan.extend(node_pods_plan);
-        if is_in_sync && self.uses_rolling_update() {
-            plan.extend(self.rolling_step()?);
+        let is_in_sync = pod_changes.is_empty();
+        let deduplication = self.dedup_revisions();
+        // The pods of a duplicate revision look outdated until they are relabelled.
+        if is_in_sync && deduplication.is_empty() && self.uses_rolling_update() {
+            pod_changes.extend(self.rolling_step()?);
         }
-        plan.extend(self.cleanup_history());
+        let mut plan = Plan::independent([status, deduplication, pod_changes, self.cleanup_history()]);
         if let Some(at) = next_available_time(self.pods.iter().copied(), self.min_ready_seconds(), self.context.now) {
             plan.requeue_at(at, self.context.now);
         }
@@ -222,11 +222,8 @@ impl<'a> DaemonSetSync<'a> {
         let is_duplicate = |name: &str| self.history.duplicates().any(|d| d.name() == name);
         let old_revisions: Vec<_> = self.history.previous().filter(|r| !is_duplicate(r.name())).collect();
         let surplus_count = old_revisions.len().saturating_sub(limit);
-        for revision in
-            old_revisions.into_iter().filter(|r| !hashes_in_use.contains(r.label(HASH_LABEL))).take(surplus_count)
-        {
-            plan.add_action(revisions::delete_revision(revision));
-        }
+        let unused = old_revisions.into_iter().filter(|r| !hashes_in_use.contains(r.label(HASH_LABEL)));
+        plan.add_batch(unused.take(surplus_count).map(revisions::delete_revision).collect());
         plan
     }
 }

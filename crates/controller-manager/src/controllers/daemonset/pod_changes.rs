@@ -54,10 +54,9 @@ impl<'a> DaemonSetSync<'a> {
             deletes.extend(changes.pods_to_delete.iter().take(remaining).map(|p| self.delete_pod(p)));
             changes.events.into_iter().for_each(|event| plan.add_event(event));
         }
-        plan.add_batch(deletes);
-        plan.add_batch(creates);
-        plan.add_replacements(ReplacementBackoff::InPlan, replacements);
-        Ok(plan)
+        let mut replacement_plan = Plan::none();
+        replacement_plan.add_replacements(ReplacementBackoff::InPlan, replacements);
+        Ok(Plan::independent([plan, Plan::batch(deletes), Plan::batch(creates), replacement_plan]))
     }
 
     /// Returns all actions for a node whose pod has failed. They must run together, because the failure count is stored

@@ -90,10 +90,9 @@ impl<'a> DaemonSetSync<'a> {
         );
         let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging_count);
         let nodes = unavailable_nodes.into_iter().chain(available_nodes.into_iter().take(remaining_surge));
-        let mut plan = Plan::none();
         let failures = 0;
-        plan.add_batch(nodes.map(|n| self.create_pod(&n.node, failures)).collect::<Result<_, _>>()?);
-        plan.add_batch(to_delete.into_iter().map(|p| self.delete_pod(p)).collect());
-        Ok(plan)
+        let creations = nodes.map(|n| self.create_pod(&n.node, failures)).collect::<Result<_, _>>()?;
+        let deletions = to_delete.into_iter().map(|p| self.delete_pod(p)).collect();
+        Ok(Plan::independent([Plan::batch(creations), Plan::batch(deletions)]))
     }
 }

@@ -180,9 +180,8 @@ impl Rollout<'_> {
         old_sets.sort_by_key(|s| (s.revision(), s.item.object.metadata.creation_timestamp));
         let surplus_count = old_sets.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         let resource = kybern_client::typed::resource::<ReplicaSet>();
-        for set in old_sets.into_iter().take(surplus_count).filter(|s| s.is_scaled_to_zero()) {
-            plan.add_action(kybern_reconcile::plan::delete(&resource, &set.item.object, None));
-        }
+        let surplus = old_sets.into_iter().take(surplus_count).filter(|s| s.is_scaled_to_zero());
+        plan.add_batch(surplus.map(|set| kybern_reconcile::plan::delete(&resource, &set.item.object, None)).collect());
         plan
     }
 }

@@ -85,9 +85,8 @@ impl Rollout<'_> {
 
     /// Returns true if an old ReplicaSet has pods that have not terminated.
     fn has_old_pods(&self) -> bool {
-        let pods = self.context.view.of::<Pod>();
         self.sets.old.iter().any(|set| {
-            pods.owned_by(&set.item.object.metadata.uid)
+            crate::controller_refs::owned_in_namespace::<Pod>(self.context.view, &set.item.object)
                 .any(|p| p.extract::<PodExtract>().is_none_or(|extract| !extract.phase.is_terminal()))
         })
     }
@@ -132,10 +131,7 @@ impl Rollout<'_> {
     }
 
     pub(super) fn scale_sets<'s>(&self, sizes: impl Iterator<Item = (&'s DecodedSet<'s>, i32)>) -> Result<Plan, Error> {
-        let mut plan = Plan::none();
-        for (set, size) in sizes {
-            plan.extend(self.scale_set(set, size)?);
-        }
-        Ok(plan)
+        let parts: Result<Vec<Plan>, Error> = sizes.map(|(set, size)| self.scale_set(set, size)).collect();
+        Ok(Plan::independent(parts?))
     }
 }

@@ -35,10 +35,12 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         let mirror = MirroredEndpoints::from_endpoints(&endpoints);
         let owner = controller_reference::<Endpoints>(&item.object);
         let writer = SliceWriter::new(item, owner, labels(&endpoints)).with_annotations(annotations(&endpoints));
+        let mut parts = Vec::new();
         for (group, endpoints) in mirror.groups {
             let slices = existing_slices.remove(&group).unwrap_or_default();
-            plan.extend(writer.reconcile(&group, endpoints, slices)?);
+            parts.push(writer.reconcile(&group, endpoints, slices)?);
         }
+        plan.extend(Plan::independent(parts));
         existing_slices
             .into_values()
             .flatten()

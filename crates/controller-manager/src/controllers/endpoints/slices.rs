@@ -96,7 +96,7 @@ fn plan_writes(
             obsolete_slices.append(slices);
         }
     }
-    let mut plan = Plan::none();
+    let mut parts = Vec::new();
     for (group, endpoints) in endpoints_by_group {
         let mut slices = existing_slices.remove(&group).unwrap_or_default();
         // Reusing a slice takes one write instead of two. Its ports can change, but its IP family cannot.
@@ -105,12 +105,13 @@ fn plan_writes(
         {
             slices.push(obsolete_slices.remove(index));
         }
-        plan.extend(writer.reconcile(&group, endpoints, slices)?);
+        parts.push(writer.reconcile(&group, endpoints, slices)?);
     }
-    plan.steps.extend(obsolete_slices.iter().map(|obsolete| PlanStep::Action(delete_slice(obsolete.item))));
+    let mut plan = Plan::independent(parts);
+    plan.extend(Plan::independent(obsolete_slices.iter().map(|obsolete| Plan::action(delete_slice(obsolete.item)))));
     if service.metadata.deletion_timestamp.is_some() {
         // New slices would keep a foreground deletion from finishing.
-        plan.steps.retain(|step| !matches!(step, PlanStep::Action(Action::Create { .. })));
+        plan.retain_steps(|step| !matches!(step, PlanStep::Action(Action::Create { .. })));
     }
     Ok(plan)
 }
@@ -199,16 +200,17 @@ impl<'a> SliceWriter<'a> {
             plan.add_action(create(&self.new_slice(group, chunk), None)?);
         }
         let has_endpoints = !overflow.is_empty() || slices.iter().any(|s| !s.endpoints.is_empty());
+        let mut parts = vec![plan];
         for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, but keep one if the group has no endpoints at all.
             let is_superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
-            plan.add_action(if is_superfluous {
+            parts.push(Plan::action(if is_superfluous {
                 Some(delete_slice(existing.item))
             } else {
                 self.update_slice(group, existing)?
-            });
+            }));
         }
-        Ok(plan)
+        Ok(Plan::independent(parts))
     }
 
     fn update_slice(&self, group: &SliceGroup, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {

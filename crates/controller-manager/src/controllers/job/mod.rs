@@ -86,7 +86,12 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::remembering(results.clone());
     if !ownership_changes.is_empty() {
         // Adopt pods first. They are counted once the cache contains their new owner reference.
-        set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
+        ownership_changes.retain_steps(|step| {
+            if let PlanStep::Batch(actions) = step {
+                set_tracking_finalizers(context.view, &item.object.metadata.uid, actions);
+            }
+            true
+        });
         plan.extend(ownership_changes);
         return Ok(plan);
     }
@@ -97,9 +102,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 
 /// Extends the patches in `ownership_changes` so that they also add the tracking finalizer to adopted pods and remove
 /// it from released pods.
-fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut Plan) {
-    for step in &mut ownership_changes.steps {
-        let PlanStep::Action(Action::Patch { to, patch, .. }) = step else { continue };
+fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut [Action]) {
+    for action in ownership_changes {
+        let Action::Patch { to, patch, .. } = action else { continue };
         let Some(pod) = view.get::<Pod>(&to.namespace, &to.name) else { continue };
         let owners = patch["metadata"]["ownerReferences"].as_array();
         let is_adoption = owners.is_some_and(|o| o.iter().any(|o| o["uid"] == job_uid));

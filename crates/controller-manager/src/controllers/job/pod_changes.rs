@@ -21,9 +21,8 @@ const MAX_CHANGES_PER_PLAN: usize = 500;
 #[derive(Default)]
 pub(super) struct PodChanges {
     create_actions: Vec<Action>,
-    /// Actions that remove the tracking finalizer from pods that are deleted without being counted as failed.
-    finalizer_removals: Vec<Action>,
-    delete_actions: Vec<Action>,
+    /// The actions for each pod to delete.
+    deletions: Vec<Vec<Action>>,
     /// Number of pods to delete that are ready.
     ready_deleted: i32,
     /// When to reconcile the Job again, and the current time.
@@ -35,18 +34,19 @@ impl PodChanges {
         i32::try_from(self.create_actions.len()).unwrap_or(i32::MAX)
     }
     pub(super) fn deleted_count(&self) -> i32 {
-        i32::try_from(self.delete_actions.len()).unwrap_or(i32::MAX)
+        i32::try_from(self.deletions.len()).unwrap_or(i32::MAX)
     }
     pub(super) fn ready_deleted_count(&self) -> i32 {
         self.ready_deleted
     }
-    pub(super) fn add_to_plan(self, plan: &mut Plan) {
-        plan.add_batch(self.finalizer_removals);
-        plan.add_batch(self.delete_actions);
+    pub(super) fn into_plan(self) -> Plan {
+        let mut plan = Plan::none();
+        plan.add_groups(self.deletions);
         plan.add_batch(self.create_actions);
         if let Some((at, now)) = self.requeue_at {
             plan.requeue_at(at, now);
         }
+        plan
     }
 }
 
@@ -54,7 +54,8 @@ impl PodChanges {
 /// finalizers is left to the `tracking` module.
 pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
     let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
-    PodChanges { finalizer_removals: Vec::new(), ..delete_pods(sync, &active) }
+    let are_surplus = false;
+    delete_pods(sync, &active, are_surplus)
 }
 
 /// Creates missing pods or deletes surplus ones, but never both in one reconciliation.
@@ -64,7 +65,8 @@ pub(super) fn scale_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     let surplus = usize::try_from(to_i32(active.len()) - desired).unwrap_or(0);
     let victims = pods_to_delete(sync, active.clone(), surplus);
     if !victims.is_empty() {
-        return Ok(delete_pods(sync, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)]));
+        let are_surplus = true;
+        return Ok(delete_pods(sync, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)], are_surplus));
     }
     // If terminating pods are only replaced after they have failed, they still take up a slot until then.
     let terminating =
@@ -136,16 +138,16 @@ fn deletion_rank(pod: &TrackedPod<'_>) -> impl Ord + use<> {
     )
 }
 
-fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
+/// Deletes pods. Surplus pods lose the tracking finalizer first, so that they do not count as failed.
+fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>], are_surplus: bool) -> PodChanges {
     let resource = typed::resource::<k8s_openapi::api::core::v1::Pod>();
     let events = || Some(delete_events::<Job>(sync.owner));
+    let actions = |pod: &TrackedPod<'_>| -> Vec<Action> {
+        let removal = (are_surplus && pod.is_tracked()).then(|| tracking::remove_finalizer(pod.inner.object));
+        removal.into_iter().chain([delete(&resource, pod.inner.object, events())]).collect()
+    };
     PodChanges {
-        finalizer_removals: victims
-            .iter()
-            .filter(|p| p.is_tracked())
-            .map(|p| tracking::remove_finalizer(p.inner.object))
-            .collect(),
-        delete_actions: victims.iter().map(|p| delete(&resource, p.inner.object, events())).collect(),
+        deletions: victims.iter().map(actions).collect(),
         ready_deleted: count(victims, |p| p.inner.extract.ready),
         ..PodChanges::default()
     }

@@ -83,8 +83,7 @@ impl<'a> JobSync<'a> {
         updated.status = Some(self.status.clone());
         plan.add_action(kybern_reconcile::plan::patch_object(self.job, &updated, "status")?);
         events.into_iter().for_each(|event| plan.add_event(event));
-        plan.add_batch(finalizer_removals);
-        changes.add_to_plan(&mut plan);
+        plan.extend(Plan::independent([Plan::batch(finalizer_removals), changes.into_plan()]));
         if let Some(at) = outcome::deadline(&self).filter(|at| job_outcome.is_none() && *at > self.now) {
             plan.requeue_at(at, self.now);
         }

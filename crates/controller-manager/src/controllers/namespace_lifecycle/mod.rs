@@ -92,11 +92,11 @@ fn plan(
     // Delete pods first, because they may need the namespace's other objects while they shut down.
     let pod_resources = [typed::resource::<Pod>()];
     if context.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
-        let mut plan = delete_contents(context.view, &key.name, pod_resources.iter());
-        plan.add_action(conditions::update_conditions(context, &namespace, &pod_resources, discovery_failure)?);
-        return Ok(plan);
+        let deletions = delete_contents(context.view, &key.name, pod_resources.iter());
+        let status = conditions::update_conditions(context, &namespace, &pod_resources, discovery_failure)?;
+        return Ok(Plan::independent([deletions, Plan::action(status)]));
     }
-    let mut plan = delete_contents(context.view, &key.name, namespaced_resources.iter());
+    let mut status = None;
     let has_contents = namespaced_resources
         .iter()
         .any(|r| context.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
@@ -104,13 +104,14 @@ fn plan(
         || discovery_failure.is_some()
         || (context.failure.is_some() && !aggregated_resources.resources.is_empty())
     {
-        plan.add_action(conditions::update_conditions(context, &namespace, namespaced_resources, discovery_failure)?);
+        status = conditions::update_conditions(context, &namespace, namespaced_resources, discovery_failure)?;
     }
-    if has_contents {
-        return Ok(plan);
-    }
-    plan.add_batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name));
-    if discovery_failure.is_none() {
+    let mut plan = Plan::independent([
+        delete_contents(context.view, &key.name, namespaced_resources.iter()),
+        Plan::action(status),
+        Plan::batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name)),
+    ]);
+    if !has_contents && discovery_failure.is_none() {
         plan.add_batch(aggregated::delete_collections(expiring_resources, &key.name));
         let resources = [namespaced_resources, &aggregated_resources.resources[..]].concat();
         plan.require(Precondition::Empty { resources, namespace: key.name.clone() });
@@ -121,13 +122,11 @@ fn plan(
 
 /// Deletes the namespace's objects of these resources, except those that are already being deleted.
 fn delete_contents<'a>(view: &View, namespace: &str, resources: impl Iterator<Item = &'a Resource>) -> Plan {
-    let mut plan = Plan::none();
-    for resource in resources {
+    Plan::independent(resources.map(|resource| {
         let is_not_deleting = |i: &&Item| i.object.metadata.deletion_timestamp.is_none();
         let items = view.store(&resource.group, &resource.plural).in_namespace(namespace).filter(is_not_deleting);
-        plan.add_batch(items.map(|i| delete(resource, &i.object, None)).collect());
-    }
-    plan
+        Plan::batch(items.map(|i| delete(resource, &i.object, None)).collect())
+    }))
 }
 
 fn finalize(mut namespace: Namespace) -> Result<Action, Error> {

@@ -111,16 +111,17 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         // Adopt and release pods first, so that no pod is created in place of one that is about to be adopted.
         return Ok(ownership_changes);
     }
-    let mut plan = Plan::none();
     let all_pods: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
     let active_pods: Vec<OwnedPod<'_>> = all_pods.iter().copied().filter(OwnedPod::is_active).collect();
 
     let status = status::calculate_status::<K>(context, owner, &set, &all_pods, &active_pods);
-    plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
+    let status_update = Plan::action(update_status::<K>(owner, set.status.as_ref(), &status)?);
+    let (mut cleanup, mut scaling) = (Plan::none(), Plan::none());
     if owner.metadata.deletion_timestamp.is_none() {
-        plan.add_batch(delete_surplus_failed_pods(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
-        manage_replicas::<K>(context, owner, &set, (&all_pods, &active_pods), &mut plan)?;
+        cleanup.add_batch(delete_surplus_failed_pods(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
+        manage_replicas::<K>(context, owner, &set, (&all_pods, &active_pods), &mut scaling)?;
     }
+    let mut plan = Plan::independent([status_update, cleanup, scaling]);
     if let Some(at) = next_available_time(active_pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
         plan.requeue_at(at, context.now);
     }

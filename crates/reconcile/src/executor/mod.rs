@@ -4,6 +4,7 @@
 use crate::events::EventRecorder;
 use crate::memory::Memory;
 use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep, Precondition};
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
@@ -14,7 +15,9 @@ use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::{DeleteOptions, ObjectPath, WriteResponse, Writer};
 use kybern_json::Value;
 use smol_str::SmolStr;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The resources whose deletions are not logged. Controllers create these objects in large numbers.
@@ -26,6 +29,9 @@ const NAME_ATTEMPTS: usize = 5;
 /// Maximum number of writes that one plan has in progress. More would hardly speed up a large rollout, but the requests
 /// of other clients would queue behind them.
 const MAX_CONCURRENT_WRITES: usize = 32;
+/// Number of failures after which the rest of a batch is left to the retry. It limits the load, and the time for which
+/// an unresponsive webhook can occupy a worker.
+const MAX_BATCH_FAILURES: usize = 32;
 
 /// A change that must be visible in the informers before the next plan for the same key is computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,13 +75,20 @@ pub enum PlanFailure {
 pub struct PlanOutcome {
     /// The changes that must become visible in the informers.
     pub expectations: Vec<Expectation>,
-    /// The reason why the execution stopped, if it did.
+    /// The first rejection, or else the first other failure.
     pub failure: Option<PlanFailure>,
     /// The last value that the plan remembered before it ended, if any.
     pub memory: Option<Memory>,
 }
 
 impl PlanOutcome {
+    /// Records a failure. A rejection takes precedence, because it needs a backoff and is reported to users.
+    fn add_failure(&mut self, failure: PlanFailure) {
+        if matches!((&self.failure, &failure), (None, _) | (Some(PlanFailure::Stale(_)), PlanFailure::Rejected(_))) {
+            self.failure = Some(failure);
+        }
+    }
+
     /// Returns the revisions of the plan's writes.
     pub(crate) fn revisions(&self) -> Vec<u64> {
         let revision = |expectation: &Expectation| match expectation {
@@ -84,6 +97,14 @@ impl PlanOutcome {
         };
         self.expectations.iter().filter_map(revision).collect()
     }
+}
+
+/// The result of executing one group of a batch.
+#[derive(Default)]
+struct GroupOutcome {
+    expectations: Vec<Expectation>,
+    failure: Option<PlanFailure>,
+    has_failed_to_create: bool,
 }
 
 /// Executes plans, sending all requests as the same API user.
@@ -99,70 +120,106 @@ impl Executor {
         Self { writer, recorder, ids }
     }
 
-    /// Executes the steps in order, until one fails.
+    /// Executes all steps that do not depend on a failed one.
     pub async fn execute(&self, plan: &Plan) -> PlanOutcome {
         let mut outcome = PlanOutcome::default();
-        for step in &plan.steps {
-            let result = match step {
-                PlanStep::Action(action) => self.run_action(action).await.map(|e| outcome.expectations.extend(e)),
-                PlanStep::Batch(actions) => self.run_in_rounds(actions.chunks(1), &mut outcome.expectations).await,
-                PlanStep::Replace(_, groups) => {
-                    self.run_in_rounds(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
-                }
-                PlanStep::Require(precondition) => self.check_precondition(precondition).await,
-                PlanStep::Remember(memory) => {
-                    outcome.memory = Some(memory.clone());
-                    Ok(())
-                }
-            };
-            if let Err(failure) = result {
-                outcome.failure = Some(failure);
-                break;
-            }
-        }
+        self.run_steps(&plan.steps, &mut outcome).await;
         outcome
     }
 
-    /// Executes groups of actions in rounds of 1, 2, 4, ... groups, and stops after the first round with a failure.
-    async fn run_in_rounds<'a>(
-        &self,
-        groups: impl Iterator<Item = &'a [Action]>,
-        expectations: &mut Vec<Expectation>,
-    ) -> Result<(), PlanFailure> {
-        let groups: Vec<&[Action]> = groups.collect();
-        let mut rest = groups.as_slice();
-        let mut round_size = 1;
-        while !rest.is_empty() {
-            let (round, remaining) = rest.split_at(round_size.min(rest.len()));
+    /// Executes steps in order, until one fails. Returns true if all have succeeded.
+    fn run_steps<'a>(&'a self, steps: &'a [PlanStep], outcome: &'a mut PlanOutcome) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            for step in steps {
+                if !self.run_step(step, outcome).await {
+                    return false;
+                }
+            }
+            true
+        })
+    }
+
+    async fn run_step(&self, step: &PlanStep, outcome: &mut PlanOutcome) -> bool {
+        let result = match step {
+            PlanStep::Action(action) => self.run_action(action).await.map(|e| outcome.expectations.extend(e)),
+            PlanStep::Batch(actions) => return self.run_in_rounds(actions.chunks(1).collect(), outcome).await,
+            PlanStep::Groups(groups) | PlanStep::Replace(_, groups) => {
+                let groups = groups.iter().map(Vec::as_slice).collect();
+                return self.run_in_rounds(groups, outcome).await;
+            }
+            PlanStep::Independent(lists) => {
+                let mut has_succeeded = true;
+                for steps in lists {
+                    has_succeeded &= self.run_steps(steps, outcome).await;
+                }
+                return has_succeeded;
+            }
+            PlanStep::Require(precondition) => self.check_precondition(precondition).await,
+            PlanStep::Remember(memory) => {
+                outcome.memory = Some(memory.clone());
+                Ok(())
+            }
+        };
+        let Err(failure) = result else { return true };
+        outcome.add_failure(failure);
+        false
+    }
+
+    /// Executes groups of actions in rounds of 1, 2, 4, ... groups. Returns true if all have succeeded.
+    async fn run_in_rounds(&self, mut groups: Vec<&[Action]>, outcome: &mut PlanOutcome) -> bool {
+        let (mut start, mut round_size, mut has_failed) = (0, 1, false);
+        let failures = &AtomicUsize::new(0);
+        while start < groups.len() {
+            let end = groups.len().min(start + round_size);
+            let round = groups[start..end].iter().copied().enumerate();
             let writes: Vec<_> =
-                round.iter().enumerate().map(|(i, group)| async move { (i, self.run_in_order(group).await) }).collect();
+                round.map(|(i, group)| async move { (i, self.run_group(group, failures).await) }).collect();
             let mut results: Vec<_> = stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).collect().await;
             // The reported failure ends up in status conditions, so it must not depend on timing.
             results.sort_unstable_by_key(|(i, _)| *i);
-            let mut failure = None;
-            for (_, (group_expectations, result)) in results {
-                expectations.extend(group_expectations);
-                failure = failure.or(result.err());
+            let mut must_stop = failures.load(Ordering::Relaxed) >= MAX_BATCH_FAILURES;
+            for (_, result) in results {
+                outcome.expectations.extend(result.expectations);
+                must_stop |= result.has_failed_to_create;
+                if let Some(failure) = result.failure {
+                    outcome.add_failure(failure);
+                    has_failed = true;
+                }
             }
-            if let Some(failure) = failure {
-                return Err(failure);
+            if must_stop {
+                break;
             }
-            rest = remaining;
-            round_size *= 2;
+            (start, round_size) = (end, round_size * 2);
+            if has_failed {
+                // The batch may end early, so each retry must reach other groups.
+                let random = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.ids.name_suffix());
+                let rest = &mut groups[start..];
+                let distance = (random as usize).checked_rem(rest.len()).unwrap_or(0);
+                rest.rotate_left(distance);
+                round_size = rest.len();
+            }
         }
-        Ok(())
+        !has_failed
     }
 
-    /// Executes actions one after the other, until one fails.
-    async fn run_in_order(&self, actions: &[Action]) -> (Vec<Expectation>, Result<(), PlanFailure>) {
-        let mut expectations = Vec::new();
+    /// Executes actions one after the other, until one fails. Does nothing if their batch has too many `failures`.
+    async fn run_group(&self, actions: &[Action], failures: &AtomicUsize) -> GroupOutcome {
+        let mut outcome = GroupOutcome::default();
+        if failures.load(Ordering::Relaxed) >= MAX_BATCH_FAILURES {
+            return outcome;
+        }
         for action in actions {
             match self.run_action(action).await {
-                Ok(expectation) => expectations.extend(expectation),
-                Err(failure) => return (expectations, Err(failure)),
+                Ok(expectation) => outcome.expectations.extend(expectation),
+                Err(failure) => {
+                    failures.fetch_add(1, Ordering::Relaxed);
+                    outcome.failure = Some(failure);
+                    outcome.has_failed_to_create = matches!(action, Action::Create { .. });
+                    break;
+                }
             }
         }
-        (expectations, Ok(()))
+        outcome
     }
 
     async fn run_action(&self, action: &Action) -> Result<Option<Expectation>, PlanFailure> {
@@ -256,7 +313,7 @@ impl Executor {
                 Ok(expectation())
             }
             // Another client has already deleted the object. The informer will receive the change.
-            Err(status) if status.reason == Reason::NotFound => Ok(expectation()),
+            Err(status) if is_missing(to, &status) => Ok(expectation()),
             Err(status) if status.reason == Reason::Conflict => Err(PlanFailure::Stale(status.message)),
             Err(status) => {
                 self.record_outcome(events, &to.name, Some(&status));
@@ -288,7 +345,7 @@ impl Executor {
         match precondition {
             Precondition::Absent { object, uid } => {
                 match self.writer.transport().get(&object.resource, &object.namespace, &object.name).await {
-                    Err(status) if status.reason == Reason::NotFound => Ok(()),
+                    Err(status) if is_missing(object, &status) => Ok(()),
                     Err(status) => Err(PlanFailure::Rejected(status)),
                     Ok(found) if !uid.is_empty() && found.metadata.uid != *uid => Ok(()),
                     Ok(_) => Err(PlanFailure::Stale(format!("{object} exists"))),
@@ -299,6 +356,13 @@ impl Executor {
                     Ok(found) if found.metadata.uid == *uid && found.metadata.deletion_timestamp.is_none() => Ok(()),
                     Err(status) if status.reason != Reason::NotFound => Err(PlanFailure::Rejected(status)),
                     _ => Err(PlanFailure::Stale(format!("{object} does not exist or is being deleted"))),
+                }
+            }
+            Precondition::Current { object, revision } => {
+                match self.writer.transport().get(&object.resource, &object.namespace, &object.name).await {
+                    Err(status) if !is_missing(object, &status) => Err(PlanFailure::Rejected(status)),
+                    found if found.as_ref().ok().map(|found| found.revision) == *revision => Ok(()),
+                    _ => Err(PlanFailure::Stale(format!("{object} has changed"))),
                 }
             }
             Precondition::Empty { resources, namespace } => {
@@ -342,6 +406,13 @@ pub async fn wait_for_expectations(expectations: &[Expectation], informers: &[Ar
     }
 }
 
+/// Returns true if the error says that the object, or the collection, does not exist. The server also answers 404 for an
+/// API version that it does not serve, which says nothing about the object.
+fn is_missing(object: &ObjectRef, status: &Status) -> bool {
+    let names_object = status.details.as_ref().is_some_and(|details| details.name == object.name.as_str());
+    status.reason == Reason::NotFound && (names_object || object.name.is_empty())
+}
+
 fn object_path<'a>(to: &'a ObjectRef, subresource: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource: &to.resource, namespace: &to.namespace, name: &to.name, subresource }
 }
@@ -366,100 +437,4 @@ fn revision_expectation(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use futures::stream::BoxStream;
-    use k8s_openapi::api::core::v1::ConfigMap;
-    use kybern_api::environment::{Clock, FixedClock, SystemIdGenerator};
-    use kybern_api::object::Object;
-    use kybern_client::memory::MemoryApi;
-    use kybern_client::transport::{List, Target, Transport, WatchEvent, Write};
-    use kybern_client::typed;
-    use kybern_json::json;
-    use tokio_util::sync::CancellationToken;
-
-    fn executor(writer: &Writer) -> Executor {
-        let clock: Arc<dyn Clock> = Arc::new(FixedClock::new("2030-01-01T00:00:00Z".parse().expect("a time")));
-        let ids: Arc<dyn IdGenerator> = Arc::new(SystemIdGenerator);
-        let recorder = EventRecorder::start(writer.clone(), "test", clock, Arc::clone(&ids), CancellationToken::new());
-        Executor::new(writer.clone(), recorder, ids)
-    }
-
-    /// Rejects the writes to the objects `slow` and `last`. The one to `slow` waits until `last` has been written.
-    #[derive(Default)]
-    struct SlowApi {
-        last_written: CancellationToken,
-    }
-
-    #[async_trait::async_trait]
-    impl Transport for SlowApi {
-        async fn get(&self, _: &Resource, _: &str, _: &str) -> Result<Object, Status> {
-            Err(Status::internal("unexpected get"))
-        }
-        async fn list(&self, _: &Resource, _: &Selection) -> Result<List, Status> {
-            Err(Status::internal("unexpected list"))
-        }
-        async fn watch(
-            &self,
-            _: &Resource,
-            _: &Selection,
-            _: u64,
-        ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
-            Err(Status::internal("unexpected watch"))
-        }
-        async fn write(&self, target: &Target, _: Write) -> Result<Bytes, Status> {
-            match target.name.as_str() {
-                "slow" => self.last_written.cancelled().await,
-                "last" => self.last_written.cancel(),
-                _ => return Ok(Bytes::from_static(b"{}")),
-            }
-            Err(Status::internal(target.name.clone()))
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_write_does_not_delay_its_round_and_is_still_reported_first() {
-        // These writes end with a round that has twice as many writes as can be in progress.
-        let mut names = vec!["other"; 4 * MAX_CONCURRENT_WRITES - 1];
-        names[2 * MAX_CONCURRENT_WRITES - 1] = "slow";
-        names[4 * MAX_CONCURRENT_WRITES - 2] = "last";
-        let update = |name: &str| Action::Update {
-            to: ObjectRef::typed::<ConfigMap>("shop", name),
-            subresource: "",
-            object: json!({}),
-        };
-        let mut plan = Plan::none();
-        plan.add_batch(names.into_iter().map(update).collect());
-        let executor = executor(&Writer::new(Arc::new(SlowApi::default()), "test", 0));
-        let outcome = tokio::time::timeout(Duration::from_secs(60), executor.execute(&plan)).await;
-        let failure = outcome.expect("the last write starts").failure.expect("a failure");
-        assert!(failure.to_string().contains("slow"), "{failure}");
-    }
-
-    #[tokio::test]
-    async fn unchanged_precondition_fails_if_the_namespace_has_newer_objects() {
-        let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
-        let executor = executor(&writer);
-        let resource = typed::resource::<ConfigMap>();
-        let collection_path = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
-        let response = writer.create(collection_path, &json!({"metadata": {"name": "a"}})).await.expect("create");
-        let latest_revision = response.revision.expect("a revision");
-        for (namespace, revision, is_current) in
-            [("shop", latest_revision, true), ("shop", latest_revision - 1, false), ("x", 0, true)]
-        {
-            let mut plan = Plan::none();
-            let (resource, namespace) = (resource.clone(), namespace.into());
-            plan.require(Precondition::Unchanged { resource, namespace, revision });
-            let outcome = executor.execute(&plan).await;
-            assert_eq!(outcome.failure.is_none(), is_current, "{:?}", plan.steps);
-        }
-    }
-
-    #[test]
-    fn generated_names_fit_into_a_dns_label() {
-        let prefix = |generate_name: &str| name_prefix(&json!({"metadata": {"generateName": generate_name}}));
-        assert_eq!(prefix("web-").as_deref(), Some("web-"));
-        assert_eq!(prefix(&"a".repeat(70)), Some("a".repeat(58)));
-    }
-}
+mod tests;
