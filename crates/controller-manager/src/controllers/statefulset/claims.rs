@@ -71,8 +71,11 @@ impl<'a> ClaimManager<'a> {
         let selector_labels = self.set.spec.selector.match_labels.clone().unwrap_or_default();
         let mut labels = template.metadata.labels.clone().unwrap_or_default();
         labels.extend(selector_labels);
-        let owner_references =
-            self.deletes_claims_with_set().then(|| vec![controller_reference::<StatefulSet>(self.owner)]);
+        let mut owners = template.metadata.owner_references.clone().unwrap_or_default();
+        // If the claim has another controller, that controller determines its lifetime.
+        if self.deletes_claims_with_set() && !owners.iter().any(|owner| owner.controller == Some(true)) {
+            owners.push(controller_reference::<StatefulSet>(self.owner));
+        }
         let claim = PersistentVolumeClaim {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -80,7 +83,7 @@ impl<'a> ClaimManager<'a> {
                 labels: (!labels.is_empty()).then_some(labels),
                 annotations: template.metadata.annotations.clone(),
                 finalizers: template.metadata.finalizers.clone(),
-                owner_references,
+                owner_references: (!owners.is_empty()).then_some(owners),
                 ..ObjectMeta::default()
             },
             spec: template.spec.clone(),

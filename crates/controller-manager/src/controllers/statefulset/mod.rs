@@ -159,11 +159,10 @@ struct StatefulSetSync<'a> {
 
 impl<'a> StatefulSetSync<'a> {
     fn plan(&self) -> Result<Plan, Error> {
-        let mut plan = Plan::none();
-        plan.add_action(update_status::<StatefulSet>(self.owner, self.set.status.as_ref(), &self.status())?);
+        let mut plan =
+            Plan::action(update_status::<StatefulSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         if self.owner.metadata.deletion_timestamp.is_none() {
-            plan.extend(self.scale_pods()?);
-            plan.extend(self.truncate_history());
+            plan = Plan::independent([plan, self.scale_pods()?, self.truncate_history()]);
         }
         if let Some(at) = next_available_time(self.pods.values().copied(), self.min_ready_seconds(), self.context.now) {
             plan.requeue_at(at, self.context.now);
@@ -222,9 +221,8 @@ impl<'a> StatefulSetSync<'a> {
         revisions_in_use.insert(&self.current_revision.name);
         let unused_revisions: Vec<_> =
             self.history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
-        for revision in unused_revisions.iter().take(unused_revisions.len().saturating_sub(limit)) {
-            plan.add_action(revisions::delete_revision(revision));
-        }
+        let surplus = unused_revisions.len().saturating_sub(limit);
+        plan.add_batch(unused_revisions.into_iter().take(surplus).map(revisions::delete_revision).collect());
         plan
     }
 }

@@ -7,28 +7,24 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kybern_reconcile::plan::Plan;
 
 impl StatefulSetSync<'_> {
-    /// Deletes outdated pods, highest ordinal first: one at a time, or as many as `maxUnavailable` allows if it is set.
+    /// Deletes outdated pods, highest ordinal first, as many as `maxUnavailable` allows.
     pub(super) fn replace_outdated_pods(&self) -> Plan {
         let mut plan = Plan::none();
         if !self.uses_rolling_update() {
             return plan;
         }
-        let pods_to_delete = match self.rolling_update().and_then(|r| r.max_unavailable.as_ref()) {
-            Some(max_unavailable) => self.outdated_pods_within(max_unavailable),
-            None => self.next_outdated_pod().into_iter().collect(),
-        };
+        let max_unavailable = self.rolling_update().and_then(|r| r.max_unavailable.clone());
+        let pods_to_delete = self.outdated_pods_within(&max_unavailable.unwrap_or(IntOrString::Int(1)));
         plan.add_batch(pods_to_delete.into_iter().map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan
     }
 
-    /// Returns the outdated pod with the highest ordinal, once all higher ordinals have available pods. As in
-    /// Kubernetes, the pods with lower ordinals do not matter.
-    fn next_outdated_pod(&self) -> Option<(i64, &OwnedPod<'_>)> {
-        let (ordinal, pod) = self.outdated_pods().into_iter().next()?;
-        let has_available_pod = |higher: i64| self.pods.get(&higher).is_some_and(|p| !self.is_unavailable(p));
-        let is_next = (ordinal + 1..=*self.ordinal_range().end()).all(has_available_pod);
-        // `sync_pod` deletes terminated pods.
-        (is_next && !pod.extract.phase.is_terminal()).then_some((ordinal, pod))
+    /// Returns true if the pod's replacement would have the same revision. Without a `rollingUpdate` block, the lowest
+    /// ordinals keep the current revision until the update reaches them.
+    fn would_return_unchanged(&self, ordinal: i64, pod: &OwnedPod<'_>) -> bool {
+        self.rolling_update().is_none()
+            && pod.label(identity::REVISION_LABEL) == self.current_revision.name
+            && ordinal < self.start_ordinal() + self.current_replicas() - 1
     }
 
     /// Returns the outdated pods that can be deleted without exceeding `max_unavailable`.
@@ -36,8 +32,10 @@ impl StatefulSetSync<'_> {
         let (outdated, budget) = (self.outdated_pods(), self.allowed_disruptions(max_unavailable));
         // Deleting a pod that is already unavailable does not use up the budget. Otherwise, pods from a broken template
         // would block their own replacement.
-        let (unavailable, available): (Vec<_>, Vec<_>) =
+        let (mut unavailable, available): (Vec<_>, Vec<_>) =
             outdated.into_iter().partition(|(_, p)| self.is_unavailable(p));
+        // `sync_pod` deletes terminated pods.
+        unavailable.retain(|(ordinal, p)| !p.extract.phase.is_terminal() && !self.would_return_unchanged(*ordinal, p));
         unavailable.into_iter().chain(available.into_iter().take(budget)).collect()
     }
 

@@ -60,16 +60,21 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     fn scale_in_parallel(&self) -> Result<Plan, Error> {
-        let mut plan = Plan::none();
+        let mut parts = Vec::new();
         for (ordinal, pod) in self.pods_in_range() {
-            self.sync_pod(ordinal, pod, &mut plan)?;
+            let mut part = Plan::none();
+            self.sync_pod(ordinal, pod, &mut part)?;
+            parts.push(part);
         }
         let missing_ordinals: Vec<i64> =
             self.ordinal_range().filter(|o| !self.pods.contains_key(o)).take(MAX_CREATIONS_PER_PLAN).collect();
-        plan.extend(self.create_pods(&missing_ordinals)?);
-        plan.extend(self.update_claim_owners_for_condemned());
+        parts.push(self.create_pods(&missing_ordinals)?);
+        let mut scale_down = self.update_claim_owners_for_condemned();
         let pods_to_delete = self.condemned_pods().filter(|(_, p)| !p.is_deleting());
-        plan.add_batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        scale_down.add_batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        parts.push(scale_down);
+        let mut plan = Plan::independent(parts);
+        // This depends on the other steps: while pods cannot be created, no working pod is given up.
         plan.extend(self.replace_outdated_pods());
         Ok(plan)
     }
@@ -123,7 +128,7 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Creates the claims and the pods for these ordinals.
     fn create_pods(&self, ordinals: &[i64]) -> Result<Plan, Error> {
-        let (mut plan, mut claim_actions) = (Plan::none(), Vec::new());
+        let mut plan = Plan::none();
         let (mut pods_with_claims, mut pods_without_claims) = (Vec::new(), Vec::new());
         for ordinal in ordinals {
             let name = identity::pod_name(&self.owner.metadata.name, *ordinal);
@@ -133,21 +138,24 @@ impl<'a> StatefulSetSync<'a> {
             }
             match self.claim_manager().prepare_claims(*ordinal)? {
                 ClaimReadiness::Blocked(cause) => plan.add_event(self.failed_create_event(*ordinal, &cause)),
-                ClaimReadiness::Ready(create_claim_actions) => {
+                ClaimReadiness::Ready(mut actions) => {
                     let revision = self.revision_for(*ordinal);
                     let template = revision.template.clone();
                     let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
-                    let pod_actions =
-                        if create_claim_actions.is_empty() { &mut pods_with_claims } else { &mut pods_without_claims };
-                    pod_actions.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
-                    claim_actions.extend(create_claim_actions);
+                    let creation = create(&pod, Some(self.outcome_events("create", *ordinal)))?;
+                    if actions.is_empty() {
+                        pods_with_claims.push(creation);
+                    } else {
+                        actions.push(creation);
+                        pods_without_claims.push(actions);
+                    }
                 }
             }
         }
-        // A rejected claim ends the plan, so the pods that already have their claims come first.
+        // A rejected claim does not hold up the pods that have theirs, and while pods are rejected, no further claims
+        // are created.
         plan.add_batch(pods_with_claims);
-        plan.add_batch(claim_actions);
-        plan.add_batch(pods_without_claims);
+        plan.add_groups(pods_without_claims);
         Ok(plan)
     }
 
