@@ -12,16 +12,55 @@ pub(crate) struct Collection {
     pub(crate) namespaced: bool,
 }
 
+/// A custom kind that had no objects left when it stopped being served.
+#[derive(Debug, Clone)]
+pub(crate) struct RemovedKind {
+    pub(crate) group: String,
+    pub(crate) kind: String,
+    /// The name of its CustomResourceDefinition.
+    pub(crate) definition: String,
+    /// When it was removed, in seconds since the epoch.
+    pub(crate) removed_at: i64,
+}
+
+/// Maximum number of removed kinds that are remembered.
+const MAX_REMOVED_KINDS: usize = 1024;
+
 /// The served kinds: built-in ones, one version of each custom resource, and the resources of extension API servers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ServedKinds {
     custom: Arc<[Arc<KindDef>]>,
     aggregated: Arc<AggregatedResources>,
+    /// The latest first.
+    removed: Arc<[RemovedKind]>,
 }
 
 impl ServedKinds {
     pub(crate) fn new(custom: Arc<[Arc<KindDef>]>, aggregated: Arc<AggregatedResources>) -> Self {
-        Self { custom, aggregated }
+        Self { custom, aggregated, removed: Arc::default() }
+    }
+
+    /// Remembers the kinds that `previous` has served or remembered, unless they are served now. `is_empty` tells
+    /// whether a resource's objects were all deleted: those of a definition that is removed by force can come back.
+    pub(crate) fn with_removed(self, previous: &Self, now: i64, is_empty: impl Fn(&Resource) -> bool) -> Self {
+        let emptied = previous.custom.iter().filter(|def| resource(def).is_some_and(|resource| is_empty(&resource)));
+        let emptied = emptied.map(|def| RemovedKind {
+            group: def.group.to_string(),
+            kind: def.kind.to_string(),
+            definition: format!("{}.{}", def.plural, def.group),
+            removed_at: now,
+        });
+        let is_gone = |old: &RemovedKind| {
+            !self.custom.iter().any(|def| def.group == old.group.as_str() && def.kind == old.kind.as_str())
+        };
+        let removed = emptied.chain(previous.removed.iter().cloned()).filter(is_gone).take(MAX_REMOVED_KINDS).collect();
+        Self { removed, ..self }
+    }
+
+    /// Returns the kind in an owner reference if it has been removed.
+    pub(crate) fn find_removed(&self, api_version: &str, kind: &str) -> Option<&RemovedKind> {
+        let (group, _) = api_version.split_once('/')?;
+        self.removed.iter().find(|removed| removed.group == group && removed.kind == kind)
     }
 
     /// Returns the resources of extension API servers, which may not support watches.

@@ -249,13 +249,20 @@ async fn run_kind_dependent_controllers(
     disabled: Vec<&'static str>,
     cancel: CancellationToken,
 ) {
+    let mut kinds = ServedKinds::default();
     while !cancel.is_cancelled() {
         let custom_kinds = custom_kinds_watch.borrow_and_update().clone();
         let (resources, initial_properties) =
             (resources_of_kinds(&custom_kinds), properties_by_resource(&custom_kinds));
-        runtime.informers.retain(|resource| !is_custom(resource) || resources.contains(resource));
         let aggregated_resources = aggregated_resources_watch.borrow_and_update().clone();
-        let (kinds, stop) = (ServedKinds::new(custom_kinds, aggregated_resources), cancel.child_token());
+        let is_empty = |resource: &Resource| {
+            let informer = (!resources.contains(resource)).then(|| runtime.informers.all(resource));
+            informer.is_some_and(|informer| informer.is_synced() && informer.store().is_empty())
+        };
+        let now = runtime.clock.now().as_second();
+        kinds = ServedKinds::new(custom_kinds, aggregated_resources).with_removed(&kinds, now, is_empty);
+        runtime.informers.retain(|resource| !is_custom(resource) || resources.contains(resource));
+        let stop = cancel.child_token();
         let mut tasks = JoinSet::new();
         for def in
             kind_dependent_definitions(&kinds, &autoscaler).into_iter().filter(|def| !disabled.contains(&def.name))

@@ -2,6 +2,7 @@
 
 use super::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, object_key};
 use crate::kinds::ServedKinds;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kybern_api::object::{ObjectMeta, OwnerRef};
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::Resource;
@@ -20,6 +21,8 @@ pub(super) enum OwnerState {
     /// The owner is not in the cache. Its absence is confirmed with the API server before anything is deleted.
     /// `in_other_namespace` is true if the owner exists in another namespace, which makes the reference invalid.
     Absent { object: ObjectRef, in_other_namespace: bool },
+    /// The owner was deleted together with this CustomResourceDefinition.
+    DefinitionDeleted(ObjectRef),
     /// A cluster-scoped object refers to a namespaced owner, whose state cannot be determined.
     Unresolvable,
 }
@@ -51,9 +54,26 @@ fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
     kinds.collection_for_kind(&owner.api_version, &owner.kind).is_some_and(|c| c.namespaced)
 }
 
-/// Returns the state of `owner`. `namespace` is the dependent's namespace.
-pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, namespace: &SmolStr) -> OwnerState {
-    let Some(object_ref) = owner_object_ref(kinds, owner, namespace) else { return OwnerState::Solid };
+/// Returns the state of an owner whose kind is not served. A dependent that is newer than the kind's removal is kept:
+/// it may be part of a restore that has not reached the definition yet.
+fn unknown_owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, dependent: &ObjectMeta) -> OwnerState {
+    match kinds.find_removed(&owner.api_version, &owner.kind) {
+        Some(removed)
+            if dependent.creation_timestamp <= removed.removed_at
+                && view.get::<CustomResourceDefinition>("", &removed.definition).is_none() =>
+        {
+            OwnerState::DefinitionDeleted(ObjectRef::typed::<CustomResourceDefinition>("", removed.definition.as_str()))
+        }
+        _ => OwnerState::Solid,
+    }
+}
+
+/// Returns the state of one of the dependent's owners.
+pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, dependent: &ObjectMeta) -> OwnerState {
+    let namespace = &dependent.namespace;
+    let Some(mut object_ref) = owner_object_ref(kinds, owner, namespace) else {
+        return unknown_owner_state(kinds, view, owner, dependent);
+    };
     if object_ref.namespace.is_empty() && is_namespaced(kinds, owner) {
         return OwnerState::Unresolvable;
     }
@@ -63,6 +83,13 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
         .filter(|i| i.object.metadata.uid == owner.uid);
     match found {
         None => {
+            // As in Kubernetes, only the version that the reference names can confirm the absence.
+            let version = owner.api_version.rsplit('/').next().unwrap_or_default();
+            let built_in = kybern_api::kinds::find(&object_ref.resource.group, &object_ref.resource.plural);
+            if built_in.is_some_and(|def| !def.served.iter().any(|served| served.version == version)) {
+                return OwnerState::Solid;
+            }
+            object_ref.resource.version = version.into();
             let in_other_namespace = is_namespaced(kinds, owner)
                 && store
                     .iter()

@@ -67,8 +67,7 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
             let is_newly_deleting = metadata.deletion_timestamp.is_some() && !was_deleting;
             // A second delete request can change the propagation policy of an object that is already being deleted.
             let is_newly_waiting = graph::waits_for_dependents(metadata) && !was_waiting;
-            let is_solid =
-                |owner| matches!(graph::owner_state(kinds, view, owner, &metadata.namespace), graph::OwnerState::Solid);
+            let is_solid = |owner| matches!(graph::owner_state(kinds, view, owner, metadata), graph::OwnerState::Solid);
             if (owners_changed && !metadata.owner_references.iter().all(is_solid)) || graph::has_gc_finalizer(metadata)
             {
                 keys.push(object_key(resource, new));

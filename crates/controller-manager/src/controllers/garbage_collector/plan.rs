@@ -53,9 +53,10 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     let mut plan = Plan::none();
     let (mut solid_owners, mut waiting_owners, mut absent_owners) = (Vec::new(), Vec::new(), Vec::new());
     for owner in metadata.owner_references.iter() {
-        match graph::owner_state(kinds, view, owner, &metadata.namespace) {
+        match graph::owner_state(kinds, view, owner, metadata) {
             OwnerState::Solid => solid_owners.push(owner),
             OwnerState::WaitingForDependents => waiting_owners.push(owner),
+            OwnerState::DefinitionDeleted(definition) => absent_owners.push((definition, SmolStr::default())),
             OwnerState::Unresolvable => {
                 solid_owners.push(owner);
                 plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
