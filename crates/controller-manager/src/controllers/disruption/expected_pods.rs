@@ -2,14 +2,16 @@
 //! healthy.
 
 use crate::int_or_percent::{Rounding, scaled_value};
-use crate::kinds::{ServedKinds, collection_for_kind};
+use crate::kinds::ServedKinds;
 use crate::scale::Scale;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kybern_api::error::group_resource;
 use kybern_api::object::{ObjectMeta, OwnerRef};
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::Resource;
+use kybern_client::typed;
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
@@ -84,8 +86,8 @@ impl OwnerScale {
     }
 }
 
-/// Returns the UID and the desired replica count of the pod's controller. If that controller is itself controlled by a
-/// scalable object of a built-in kind, such as a Deployment, returns that object's UID and replica count instead.
+/// Returns the UID and the desired replica count of the pod's controller. If that is the ReplicaSet of a Deployment,
+/// returns those of the Deployment instead.
 fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &OwnerRef) -> Result<(SmolStr, i32), String> {
     let not_found_error = || format!("found no controllers for pod {:?}", pod.name.as_str());
     let resource = kinds.collection_for_kind(&owner.api_version, &owner.kind).ok_or_else(not_found_error)?.resource;
@@ -94,16 +96,12 @@ fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &Owner
         return Err(format!("{name} does not implement the scale subresource"));
     };
     let item = find_owner(view, &resource, &pod.namespace, owner).ok_or_else(not_found_error)?;
-    let parent = item.object.metadata.controller().and_then(|parent| {
-        let resource = collection_for_kind(&parent.api_version, &parent.kind)?.resource;
-        Some((kinds.find_scalable(&resource)?, resource, parent))
+    let deployment = item.object.metadata.controller().and_then(|parent| {
+        let deployments = typed::resource::<Deployment>();
+        let found = find_owner(view, &deployments, &pod.namespace, parent)?;
+        (resource == typed::resource::<ReplicaSet>()).then_some((kinds.find_scalable(&deployments)?, found))
     });
-    let (kind_def, item) = match parent {
-        Some((kind_def, resource, parent)) => {
-            (kind_def, find_owner(view, &resource, &pod.namespace, parent).ok_or_else(not_found_error)?)
-        }
-        None => (kind_def, item),
-    };
+    let (kind_def, item) = deployment.unwrap_or((kind_def, item));
     let scale = Scale::read(kind_def, item).map_err(|error| format!("{}: {error}", item.object.metadata.key()))?;
     Ok((item.object.metadata.uid.clone(), scale.replicas))
 }

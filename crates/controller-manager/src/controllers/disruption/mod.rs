@@ -94,8 +94,9 @@ fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Pla
     if key.kind == POD_KEY_KIND {
         return stale_disruption::plan(context, key);
     }
-    let found = context.view.get::<PodDisruptionBudget>(&key.namespace, &key.name);
-    let Some(item) = found.filter(|i| i.object.metadata.deletion_timestamp.is_none()) else { return Ok(Plan::none()) };
+    let Some(item) = context.view.get::<PodDisruptionBudget>(&key.namespace, &key.name) else {
+        return Ok(Plan::none());
+    };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let budget: PodDisruptionBudget = decode(item)?;
     let pods = context.view.of::<Pod>().select(&key.namespace, selector);

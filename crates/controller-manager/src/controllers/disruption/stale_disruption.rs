@@ -27,7 +27,10 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let pod: Pod = decode(item)?;
     let mut restored = pod.clone();
     let conditions = restored.status.get_or_insert_default().conditions.get_or_insert_default();
-    if let Some(condition) = conditions.iter_mut().find(|c| c.type_ == "DisruptionTarget") {
+    // A node terminates a pod without deleting it, which can take longer than the timeout.
+    let is_stale =
+        |c: &PodCondition| c.type_ == "DisruptionTarget" && c.reason.as_deref() != Some("TerminationByKubelet");
+    if let Some(condition) = conditions.iter_mut().find(|c| is_stale(c)) {
         *condition = PodCondition {
             type_: "DisruptionTarget".into(),
             status: "False".into(),
