@@ -22,7 +22,7 @@ use crate::indexes::PODS_BY_CLAIM;
 use extracts::StorageClassExtract;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kybern_client::store::{Delta, Item, NamespacedName};
+use kybern_client::store::{Delta, Index, Item, NamespacedName};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_json::{Value, json};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
@@ -34,13 +34,21 @@ use std::sync::Arc;
 /// The `kind` of keys that refer to a volume instead of a claim.
 const VOLUME_KEY_KIND: &str = "volume";
 
+/// Volumes by the UID in their `claimRef`.
+const VOLUMES_BY_CLAIM_UID: Index = Index::Computed {
+    name: "claim-uid",
+    values: |item| {
+        item.extract::<VolumeExtract>().and_then(|v| Some(v.claim.as_ref()?.1.clone())).into_iter().collect()
+    },
+};
+
 /// Returns the controller that binds claims to volumes.
 pub(crate) fn binder() -> ControllerDef {
     ControllerDef {
         name: "persistent-volume-binder",
         watches: vec![
             Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
-            Watch::mapped::<PersistentVolume>(keys_for_volume),
+            Watch::mapped::<PersistentVolume>(keys_for_volume).indexed(VOLUMES_BY_CLAIM_UID),
             Watch::mapped::<StorageClass>(keys_for_class),
             Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_CLAIM),
         ],
@@ -68,12 +76,14 @@ fn claim_key(name: &NamespacedName) -> Key {
     Key::new(name.namespace.clone(), name.name.clone())
 }
 
-fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
-    let volume_key_of_claim = |i: &Item| {
-        i.extract::<ClaimExtract>().filter(|claim| !claim.volume.is_empty()).map(|claim| volume_key(&claim.volume))
-    };
-    let volume_keys = [&delta.old, &delta.new].into_iter().flatten().filter_map(volume_key_of_claim);
-    delta.latest().map(Key::of).into_iter().chain(volume_keys).collect()
+/// Returns the keys of the claim and of the volumes that refer to it, whether or not it was ever bound to them.
+fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
+    let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
+    for claim in [&delta.old, &delta.new].into_iter().flatten() {
+        let volumes = view.of::<PersistentVolume>().lookup(VOLUMES_BY_CLAIM_UID, None, &claim.object.metadata.uid);
+        keys.extend(volumes.map(|volume| volume_key(&volume.object.metadata.name)));
+    }
+    keys
 }
 
 /// Returns the keys of the volume, its claim, and every claim that could be bound to it. That includes a lost claim
