@@ -26,7 +26,7 @@ fn pods_on_node<'a>(
 /// Marks the pods of an unreachable node as not ready.
 pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let (mut actions, mut events) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
     for (item, _) in pods_on_node(context, node_name).filter(|(_, extract)| extract.ready) {
         let pod: Pod = decode(item)?;
         let mut updated = pod.clone();
@@ -36,17 +36,16 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) ->
             ready.reason = Some("NodeNotReady".into());
             ready.last_transition_time = Some(context.time());
         }
-        actions.extend(patch_object(&pod, &updated, "status")?);
         let involved_object = reference::<Pod>(&item.object);
-        events.push(EventRecord {
+        let event = Action::Event(EventRecord {
             involved_object,
             warning: true,
             reason: "NodeNotReady".into(),
             message: "Node is not ready".into(),
         });
+        groups.push(patch_object(&pod, &updated, "status")?.into_iter().chain([event]).collect());
     }
-    plan.add_batch(actions);
-    events.into_iter().for_each(|event| plan.add_event(event));
+    plan.add_groups(groups);
     Ok(plan)
 }
 
@@ -66,16 +65,15 @@ pub(super) struct Evictions {
 }
 
 impl Evictions {
-    /// Returns a plan that records an event for each `previous` eviction that is neither pending nor due now, and then
-    /// remembers the pending ones.
-    pub(super) fn report_cancellations(&self, previous: PendingEvictions) -> Plan {
+    /// Returns a plan that records an event for each `previous` eviction that is neither pending nor due now.
+    /// Replaces `previous` with the pending ones.
+    pub(super) fn report_cancellations(&self, previous: &mut PendingEvictions) -> Plan {
         let mut plan = Plan::none();
-        for (uid, pod) in previous {
+        for (uid, pod) in std::mem::replace(previous, self.pending.clone()) {
             if !self.pending.contains_key(&uid) && !self.due.contains(&uid) {
                 plan.add_action(eviction_event(pod, "Cancelling deletion of"));
             }
         }
-        plan.remember(self.pending.clone());
         plan
     }
 }
@@ -86,6 +84,7 @@ pub(super) fn evictions(context: &PlanContext<'_>, node_name: &str, taints: &[Ta
     if taints.is_empty() {
         return Ok(evictions);
     }
+    let mut groups = Vec::new();
     for (item, _) in pods_on_node(context, node_name).filter(|(i, _)| i.object.metadata.deletion_timestamp.is_none()) {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
@@ -93,12 +92,13 @@ pub(super) fn evictions(context: &PlanContext<'_>, node_name: &str, taints: &[Ta
         let uid = item.object.metadata.uid.clone();
         if evict_at <= context.now {
             evictions.due.insert(uid);
-            evictions.plan.extend(evict_pod(context, item, &pod)?);
+            groups.push(evict_pod(context, item, &pod)?);
         } else {
             evictions.pending.insert(uid, reference::<Pod>(&item.object));
             evictions.plan.requeue_at(evict_at, context.now);
         }
     }
+    evictions.plan.add_groups(groups);
     Ok(evictions)
 }
 
@@ -126,19 +126,18 @@ fn eviction_time(
     earliest
 }
 
-/// Returns the time at which the pod was scheduled.
+/// Returns the time at which the pod was scheduled, or else created: a pod can name its node from the start.
 fn scheduled_time(pod: &Pod) -> Option<Timestamp> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|c| c.type_ == "PodScheduled")?.last_transition_time.as_ref().map(|t| t.0)
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let scheduled_at = conditions.find(|c| c.type_ == "PodScheduled").and_then(|c| c.last_transition_time.as_ref());
+    scheduled_at.into_iter().chain(&pod.metadata.creation_timestamp).map(|time| time.0).max()
 }
 
-fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, Error> {
-    let mut plan = Plan::none();
+fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Vec<Action>, Error> {
     let message = "Taint manager: deleting due to NoExecute taint";
-    plan.add_action(disruption_target::mark(context, pod, "DeletionByTaintManager", message)?);
-    plan.add_action(eviction_event(reference::<Pod>(&item.object), "Marking for deletion"));
-    plan.add_action(delete(&typed::resource::<Pod>(), &item.object, None));
-    Ok(plan)
+    let mark = disruption_target::mark(context, pod, "DeletionByTaintManager", message)?;
+    let event = eviction_event(reference::<Pod>(&item.object), "Marking for deletion");
+    Ok(mark.into_iter().chain([event, delete(&typed::resource::<Pod>(), &item.object, None)]).collect())
 }
 
 /// Kubernetes has a separate controller for these evictions, which also acts as the service account `node-controller`

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use kybern_client::store::Item;
-use kybern_reconcile::plan::time_after;
+use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, time_after};
 use kybern_reconcile::view::PlanContext;
 
 /// Status of the Ready condition.
@@ -14,23 +14,63 @@ use kybern_reconcile::view::PlanContext;
 pub(super) enum ReadyStatus {
     True,
     False,
-    /// The node does not respond, or has never reported a status.
+    /// The node does not respond.
     Unknown,
+    /// The node has not reported a status yet.
+    Missing,
 }
 
 /// Conditions that a node reports. They all become Unknown when the node stops responding.
 const NODE_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// Returns the monotonic time until which the node counts as alive. Without a Lease, the grace period starts at the
-/// node's creation.
-pub(super) fn heartbeat_deadline(context: &PlanContext<'_>, node: &Node) -> Option<Timestamp> {
+/// The last heartbeat in a node's Ready condition.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct StatusHeartbeat {
+    /// `lastHeartbeatTime`, by the node's clock.
+    reported_at: Timestamp,
+    /// The monotonic time at which this controller first saw that value.
+    observed_at: Timestamp,
+}
+
+/// Returns the heartbeat in the node's status, given the one that the previous plan saw.
+pub(super) fn status_heartbeat(
+    context: &PlanContext<'_>,
+    node: &Node,
+    previous: Option<StatusHeartbeat>,
+) -> Option<StatusHeartbeat> {
+    let reported_at = condition(node, "Ready").filter(|c| c.status != "Unknown")?.last_heartbeat_time.as_ref()?.0;
+    let unchanged = previous.filter(|previous| previous.reported_at == reported_at);
+    Some(unchanged.unwrap_or(StatusHeartbeat { reported_at, observed_at: context.steady_now }))
+}
+
+/// Returns the monotonic time until which the node counts as alive. Both its Lease and its status count as heartbeats.
+/// Without either, the grace period starts at the node's creation.
+pub(super) fn heartbeat_deadline(
+    context: &PlanContext<'_>,
+    node: &Node,
+    status: Option<StatusHeartbeat>,
+) -> Option<Timestamp> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let last_heartbeat = match context.view.get::<Lease>(LEASE_NAMESPACE, name).and_then(Item::extract::<LeaseExtract>)
-    {
-        Some(lease) => lease.last_observed_change,
-        None => node.metadata.creation_timestamp.as_ref()?.0,
-    };
-    Some(time_after(last_heartbeat, NODE_MONITOR_GRACE_PERIOD))
+    let lease = context.view.get::<Lease>(LEASE_NAMESPACE, name).and_then(Item::extract::<LeaseExtract>);
+    let last_heartbeat = lease.map(|lease| lease.last_observed_change).max(status.map(|status| status.observed_at));
+    let created_at = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    Some(time_after(last_heartbeat.or(created_at)?, NODE_MONITOR_GRACE_PERIOD))
+}
+
+/// Makes a plan depend on the API server's confirmation that an object is as the view shows it. On an overloaded
+/// server, the view can lack a heartbeat or a node's recovery.
+pub(super) fn confirmed<K: k8s_openapi::Resource>(
+    context: &PlanContext<'_>,
+    (namespace, name): (&str, &str),
+    writes: Plan,
+) -> Plan {
+    let mut plan = Plan::none();
+    if !writes.is_empty() {
+        let revision = context.view.get::<K>(namespace, name).map(|item| item.object.revision);
+        plan.require(Precondition::Current { object: ObjectRef::typed::<K>(namespace, name), revision });
+    }
+    plan.extend(writes);
+    plan
 }
 
 /// Returns the status of the Ready condition.
@@ -38,7 +78,8 @@ pub(super) fn ready_status(node: &Node) -> ReadyStatus {
     match condition(node, "Ready").map(|c| c.status.as_str()) {
         Some("True") => ReadyStatus::True,
         Some("False") => ReadyStatus::False,
-        _ => ReadyStatus::Unknown,
+        Some(_) => ReadyStatus::Unknown,
+        None => ReadyStatus::Missing,
     }
 }
 

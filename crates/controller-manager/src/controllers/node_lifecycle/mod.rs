@@ -13,6 +13,7 @@ mod zones;
 use crate::extracts::{NodeExtract, PodExtract};
 use crate::indexes::PODS_BY_NODE;
 use eviction::PendingEvictions;
+use health::{ReadyStatus, StatusHeartbeat};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use kybern_client::store::{Delta, Index, Item};
@@ -25,8 +26,19 @@ use std::time::Duration;
 
 /// Namespace of the nodes' Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// A node counts as unresponsive if its Lease has not been renewed for this long.
+/// A node counts as unresponsive if it has sent no heartbeat for this long.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
+
+/// Labels that nodes also get under their deprecated names, which old manifests select.
+const BETA_LABELS: [(&str, &str); 2] =
+    [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
+
+/// The state that is kept between the plans for a node.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct NodeMemory {
+    heartbeat: Option<StatusHeartbeat>,
+    evictions: PendingEvictions,
+}
 
 /// The nodes that are not ready, all under the empty string.
 const UNREADY_NODES: Index = Index::Computed {
@@ -115,56 +127,74 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if key.is_deletion() {
         return Ok(report_removal(&key.name));
     }
-    let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
-    else {
-        return Ok(Plan::none());
-    };
+    let name = key.name.as_str();
+    let Some(item) = context.view.get::<Node>("", name) else { return Ok(Plan::none()) };
     let node: Node = decode(item)?;
-    let mut plan = Plan::none();
+    let mut memory: NodeMemory = context.memory.get();
+    memory.heartbeat = health::status_heartbeat(context, &node, memory.heartbeat);
+    let alive_until =
+        health::heartbeat_deadline(context, &node, memory.heartbeat).filter(|at| *at > context.steady_now);
+    let is_responsive = alive_until.is_some();
 
-    let heartbeat_deadline = health::heartbeat_deadline(context, &node);
-    let is_unresponsive = heartbeat_deadline.is_none_or(|deadline| deadline <= context.steady_now);
-    if let Some(deadline) = heartbeat_deadline.filter(|deadline| *deadline > context.steady_now) {
-        plan.requeue_at(deadline, context.steady_now);
+    let mut updated = node.clone();
+    let node_update = update_node(context, item, (&node, &mut updated), is_responsive)?;
+    // A taint evicts once it is stored, and no longer once it is due for removal. A node that sends heartbeats again
+    // keeps its pods, even if it has yet to correct its status.
+    let (mut evicting_taints, kept_taints) = (taints::no_execute_taints(&node), taints::no_execute_taints(&updated));
+    let are_taints_stored = evicting_taints == kept_taints;
+    evicting_taints.retain(|taint| kept_taints.contains(taint) && !(is_responsive && taint.key == taints::UNREACHABLE));
+    let evictions = eviction::evictions(context, name, &evicting_taints)?;
+    // A responsive node reports the status of its pods itself.
+    let is_lost = !is_responsive && health::ready_status(&node) == ReadyStatus::Unknown;
+    let readiness = if is_lost { eviction::mark_pods_not_ready(context, name)? } else { Plan::none() };
+
+    // Cancellations are reported only once. They therefore wait until the taints are stored, and precede the writes,
+    // which may fail.
+    let mut plan = if are_taints_stored { evictions.report_cancellations(&mut memory.evictions) } else { Plan::none() };
+    plan.remember(memory);
+    let pod_changes = health::confirmed::<Node>(context, ("", name), Plan::independent([readiness, evictions.plan]));
+    let writes = Plan::independent([pod_changes, node_update]);
+    match alive_until {
+        Some(deadline) => {
+            plan.extend(writes);
+            plan.requeue_at(deadline, context.steady_now);
+        }
+        None => plan.extend(health::confirmed::<Lease>(context, (LEASE_NAMESPACE, name), writes)),
     }
-    let mut node_with_new_status = node.clone();
-    if is_unresponsive {
-        health::mark_unknown(context, &mut node_with_new_status);
+    Ok(plan)
+}
+
+/// Changes the conditions of `updated`, or else its taints and labels, and returns the plan that stores the change. A
+/// plan cannot store both, because each write requires the current resourceVersion.
+fn update_node(
+    context: &PlanContext<'_>,
+    item: &Item,
+    (node, updated): (&Node, &mut Node),
+    is_responsive: bool,
+) -> Result<Plan, Error> {
+    if !is_responsive {
+        health::mark_unknown(context, updated);
     }
-    plan.add_action(patch_object(&node, &node_with_new_status, "status")?);
-    let ready_status = health::ready_status(&node_with_new_status);
-    if health::ready_status(&node) == health::ReadyStatus::True && ready_status != health::ReadyStatus::True {
+    let mut plan = Plan::action(patch_object(node, &*updated, "status")?);
+    if plan.is_empty() {
+        if let Some(retry_at) = taints::update_taints(context, updated) {
+            plan.requeue_at(retry_at, context.now);
+        }
+        for (key, beta_key) in BETA_LABELS {
+            if let Some(value) = item.object.metadata.label(key) {
+                updated.metadata.labels.get_or_insert_default().insert(beta_key.into(), value.into());
+            }
+        }
+        plan.add_action(patch_object(node, &*updated, "")?);
+    } else if health::ready_status(node) == ReadyStatus::True {
         plan.add_event(EventRecord {
             involved_object: reference::<Node>(&item.object),
             warning: false,
             reason: "NodeNotReady".into(),
-            message: format!("Node {} status is now: NodeNotReady", key.name),
+            message: format!("Node {} status is now: NodeNotReady", item.object.metadata.name),
         });
     }
-    let mut node_with_new_taints = node.clone();
-    if let Some(retry_at) = taints::update_taints(context, &node_with_new_status, &mut node_with_new_taints) {
-        plan.requeue_at(retry_at, context.now);
-    }
-    // A status update changes the resourceVersion. If the status has changed, the taints are therefore left to the next
-    // plan.
-    if node == node_with_new_status {
-        plan.add_action(patch_object(&node, &node_with_new_taints, "")?);
-    }
-    // A responsive node reports the status of its pods itself.
-    if ready_status == health::ReadyStatus::Unknown {
-        plan.extend(eviction::mark_pods_not_ready(context, &key.name)?);
-    }
-    let no_execute_taints = taints::no_execute_taints(&node_with_new_taints);
-    let evictions = eviction::evictions(context, &key.name, &no_execute_taints)?;
-    // Cancellations are reported only once. They therefore wait until the taints are stored, and precede the writes,
-    // which may fail and end the plan.
-    let are_taints_stored = no_execute_taints == taints::no_execute_taints(&node);
-    let pending: PendingEvictions = context.memory.get();
-    let mut full_plan =
-        if are_taints_stored { evictions.report_cancellations(pending) } else { Plan::remembering(pending) };
-    full_plan.extend(plan);
-    full_plan.extend(evictions.plan);
-    Ok(full_plan)
+    Ok(plan)
 }
 
 #[cfg(test)]
@@ -195,7 +225,8 @@ mod tests {
         let plan = plan(&context, &Key::new("", "n1")).expect("a plan");
         *pending = plan.memory();
         let steps = describe(&plan);
-        steps.as_array().expect("steps").iter().map(|step| step["event"].clone()).filter(|e| !e.is_null()).collect()
+        let steps = steps.as_array().expect("steps").iter().flat_map(|step| [step, &step["groups"][0][1]]);
+        steps.map(|step| step["event"].clone()).filter(|e| !e.is_null()).collect()
     }
 
     #[test]

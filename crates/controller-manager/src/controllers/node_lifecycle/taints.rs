@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use kybern_reconcile::view::PlanContext;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that keep new pods off a node while they are true, each with its taint.
 const CONDITION_TAINTS: [(&str, &str); 4] = [
@@ -19,18 +19,14 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints on `node` to match the conditions in `node_with_new_status`. Keeps unrelated taints. If the
+/// Updates the taints on `node` to match its conditions. Keeps unrelated taints. If the
 /// NoExecute taint is delayed by the eviction rate limit, returns the time at which the taint can be added.
-pub(super) fn update_taints(
-    context: &PlanContext<'_>,
-    node_with_new_status: &Node,
-    node: &mut Node,
-) -> Option<Timestamp> {
+pub(super) fn update_taints(context: &PlanContext<'_>, node: &mut Node) -> Option<Timestamp> {
     let is_unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready_status = health::ready_status(node_with_new_status);
+    let ready_status = health::ready_status(node);
     let mut desired_taints: Vec<(&str, &str)> = Vec::new();
     let readiness_taint = match ready_status {
-        ReadyStatus::True => None,
+        ReadyStatus::True | ReadyStatus::Missing => None,
         ReadyStatus::False => Some(NOT_READY),
         ReadyStatus::Unknown => Some(UNREACHABLE),
     };
@@ -47,18 +43,20 @@ pub(super) fn update_taints(
     if is_unschedulable {
         desired_taints.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    let active_conditions = CONDITION_TAINTS
-        .iter()
-        .filter(|(type_, _)| condition(node_with_new_status, type_).is_some_and(|c| c.status == "True"));
+    let active_conditions =
+        CONDITION_TAINTS.iter().filter(|(type_, _)| condition(node, type_).is_some_and(|c| c.status == "True"));
     desired_taints.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
+    // If a node alternates between not ready and unreachable, its pods' tolerations must still expire.
+    let evicting_taint = current_taints.iter().find(|t| t.effect == NO_EXECUTE && is_readiness_taint(t));
+    let evicting_since = evicting_taint.and_then(|t| t.time_added.clone());
     let mut taints: Vec<Taint> = current_taints
         .into_iter()
         .filter(|t| !is_managed_by_this_controller(t) || desired_taints.contains(&(t.key.as_str(), t.effect.as_str())))
         .collect();
     for (key, effect) in desired_taints {
         if !taints.iter().any(|t| t.key == key && t.effect == effect) {
-            let time_added = Some(context.time());
+            let time_added = evicting_since.clone().filter(|_| effect == NO_EXECUTE).or_else(|| Some(context.time()));
             taints.push(Taint { key: key.into(), effect: effect.into(), time_added, value: None });
         }
     }
@@ -74,12 +72,17 @@ pub(super) fn no_execute_taints(node: &Node) -> Vec<Taint> {
     taints.into_iter().filter(|t| t.effect == NO_EXECUTE).collect()
 }
 
+pub(super) fn is_readiness_taint(taint: &Taint) -> bool {
+    [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
+}
+
 fn is_managed_by_this_controller(taint: &Taint) -> bool {
-    let is_readiness_taint = [NOT_READY, UNREACHABLE].contains(&taint.key.as_str());
     match taint.effect.as_str() {
-        NO_EXECUTE => is_readiness_taint,
+        NO_EXECUTE => is_readiness_taint(taint),
         NO_SCHEDULE => {
-            is_readiness_taint || taint.key == UNSCHEDULABLE || CONDITION_TAINTS.iter().any(|(_, t)| *t == taint.key)
+            is_readiness_taint(taint)
+                || taint.key == UNSCHEDULABLE
+                || CONDITION_TAINTS.iter().any(|(_, t)| *t == taint.key)
         }
         _ => false,
     }

@@ -5,6 +5,7 @@
 //! existing NoExecute taints are removed. The nodes' taints record when earlier evictions started, so a new leader
 //! continues at the same rate.
 
+use super::taints::is_readiness_taint;
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -23,6 +24,8 @@ const LARGE_ZONE_THRESHOLD: usize = 50;
 const MIN_UNHEALTHY_NODES: usize = 3;
 /// A zone only counts as mostly unhealthy if at least this percentage of its nodes is unhealthy.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
+/// Nodes with this label do not count towards the health of their zone or of the cluster.
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 
 /// The time at which a node's pods can be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +42,8 @@ pub(super) enum EvictionTime {
 pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionTime {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let nodes = || context.view.of::<Node>().iter().filter_map(|i| Some((i, i.extract::<NodeExtract>()?)));
-    if !nodes().any(|(_, extract)| extract.ready) {
+    let is_counted = |item: &Item| item.object.metadata.label(EXCLUDE_LABEL).is_none();
+    if !nodes().any(|(item, extract)| extract.ready && is_counted(item)) {
         return EvictionTime::Never;
     }
     let Some(this_node) = context.view.get::<Node>("", name).and_then(Item::extract::<NodeExtract>) else {
@@ -50,12 +54,13 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     }
     let zone_nodes: Vec<(&Item, &NodeExtract)> =
         nodes().filter(|(_, extract)| extract.zone == this_node.zone).collect();
-    let unhealthy_count = zone_nodes.iter().filter(|(_, extract)| !extract.ready).count();
-    let healthy_count = zone_nodes.len() - unhealthy_count;
+    let zone_size = zone_nodes.iter().filter(|(item, _)| is_counted(item)).count();
+    let unhealthy_count = zone_nodes.iter().filter(|(item, extract)| !extract.ready && is_counted(item)).count();
+    let healthy_count = zone_size - unhealthy_count;
     let is_mostly_unhealthy = healthy_count > 0
         && unhealthy_count >= MIN_UNHEALTHY_NODES
-        && unhealthy_count * 100 >= UNHEALTHY_ZONE_PERCENT * zone_nodes.len();
-    let interval = match (is_mostly_unhealthy, zone_nodes.len() > LARGE_ZONE_THRESHOLD) {
+        && unhealthy_count * 100 >= UNHEALTHY_ZONE_PERCENT * zone_size;
+    let interval = match (is_mostly_unhealthy, zone_size > LARGE_ZONE_THRESHOLD) {
         (false, _) => EVICTION_INTERVAL,
         (true, true) => SECONDARY_EVICTION_INTERVAL,
         (true, false) => return EvictionTime::Never,
@@ -70,9 +75,13 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     {
         return EvictionTime::At(next_eviction);
     }
-    // Nodes take turns in name order, so that evictions never start on two nodes at the same time.
-    let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {
-        !extract.ready && extract.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
+    // Nodes take turns in name order, so that evictions never start on two nodes at the same time. A node that has not
+    // even got its NoSchedule taint after one interval is passed over, because its updates may be rejected.
+    let tainted_at = this_node.taints.iter().find(|t| is_readiness_taint(t)).and_then(|t| t.time_added.as_ref());
+    let has_waited = tainted_at.is_some_and(|at| time_after(at.0, interval) <= context.now);
+    let awaits_eviction = |(_, extract): &&(&Item, &NodeExtract)| {
+        let is_passed_over = has_waited && !extract.taints.iter().any(is_readiness_taint);
+        !extract.ready && extract.no_execute_since.is_none() && !is_passed_over
     };
     let first_in_line =
         zone_nodes.iter().filter(awaits_eviction).map(|(item, _)| item.object.metadata.name.as_str()).min();
