@@ -80,6 +80,8 @@ pub struct PodExtract {
     /// True for a pod that failed immediately after starting, for example because its node rejected or evicted it. Its
     /// replacement will probably fail too.
     pub failed_early: bool,
+    /// True if the pod's node has evicted it.
+    pub is_evicted: bool,
     /// True if the Ready condition is True.
     pub ready: bool,
     /// When the pod became ready, in seconds since the epoch.
@@ -211,6 +213,7 @@ impl PodView {
                 ("spec", "volumes") => spec.volumes = parse_json(json)?,
                 ("spec", "resourceClaims") => spec.resource_claims = parse_json(json)?,
                 ("status", "phase") => status.phase = parse_json(json)?,
+                ("status", "reason") => status.reason = parse_json(json)?,
                 ("status", "conditions") => status.conditions = parse_json(json)?,
                 ("status", "podIPs") => status.pod_ips = parse_json(json)?,
                 ("status", "containerStatuses") => status.container_statuses = parse_json(json)?,
@@ -269,6 +272,7 @@ impl VolumeView {
 #[serde(rename_all = "camelCase", default)]
 struct PodStatusView {
     phase: SmolStr,
+    reason: SmolStr,
     conditions: Vec<ConditionView>,
     #[serde(rename = "podIPs")]
     pod_ips: Vec<PodIpView>,
@@ -345,6 +349,7 @@ impl PodExtract {
         Self {
             phase,
             failed_early: phase == Phase::Failed && !container_statuses.any(ContainerStatusView::got_past_startup),
+            is_evicted: phase == Phase::Failed && view.status.reason == "Evicted",
             ready: ready_condition.is_some_and(|c| c.status == "True"),
             ready_since: ready_condition.and_then(|c| c.last_transition_time).map_or(0, |t| t.as_second()),
             node: node_name,

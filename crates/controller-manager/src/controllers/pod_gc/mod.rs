@@ -131,7 +131,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
     Ok(plan)
 }
 
-/// Deletes the oldest terminated pods until only `limit` remain, but at most `MAX_DELETIONS_PER_PLAN` of them.
+/// Deletes terminated pods until only `limit` remain, but at most `MAX_DELETIONS_PER_PLAN` of them: first the evicted
+/// ones, then the oldest.
 fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let mut plan = Plan::none();
     let is_terminated = |i: &&Item| {
@@ -143,7 +144,9 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     if surplus == 0 {
         return plan;
     }
-    terminated_pods.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
+    let is_evicted = |i: &Item| i.extract::<PodExtract>().is_some_and(|pod| pod.is_evicted);
+    terminated_pods
+        .sort_by_key(|i| (!is_evicted(i), i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
     let message = format!("PodGC: the cluster has more than {limit} terminated pods");
     let delete_pod = |pod: &Item| {
@@ -196,14 +199,15 @@ mod tests {
         for (name, phase, day) in [("a", "Succeeded", 3), ("b", "Failed", 1), ("c", "Running", 1), ("d", "Failed", 2)] {
             let created_at = format!("2030-01-0{day}T00:00:00Z");
             let metadata = json!({"name": name, "namespace": "n", "uid": name, "creationTimestamp": created_at});
-            let tree = json!({"metadata": metadata, "status": {"phase": phase}});
+            let reason = if name == "d" { "Evicted" } else { "" };
+            let tree = json!({"metadata": metadata, "status": {"phase": phase, "reason": reason}});
             let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
             let extract = PodExtract::from_object(&object);
             store.insert(Item { object, extract: Some(std::sync::Arc::new(extract)) });
         }
         let view = View::new([Source::Fixed(typed::resource::<Pod>(), store)].into());
         let plan = describe(&collect_terminated_pods(&view, 1));
-        assert_eq!(plan, json!([{"batch": [{"delete": "pods n b", "uid": "b"}, {"delete": "pods n d", "uid": "d"}]}]));
+        assert_eq!(plan, json!([{"batch": [{"delete": "pods n d", "uid": "d"}, {"delete": "pods n b", "uid": "b"}]}]));
         assert!(collect_terminated_pods(&view, 3).is_empty());
     }
 }
