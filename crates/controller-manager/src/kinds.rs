@@ -118,11 +118,6 @@ impl ServedKinds {
     }
 }
 
-/// Returns the collection for a built-in kind in an owner reference, or None if the kind is not served.
-pub(crate) fn collection_for_kind(api_version: &str, kind: &str) -> Option<Collection> {
-    ServedKinds::default().collection_for_kind(api_version, kind)
-}
-
 fn is_scalable(def: &KindDef) -> bool {
     def.subresource("scale").is_some()
 }

@@ -4,7 +4,10 @@ use super::annotations::{HASH_LABEL, revision};
 use crate::revisions::normalize_template;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kybern_api::meta::quantity::Quantity;
+use kybern_api::schema::{self, SchemaNode, Type};
 use kybern_client::store::Item;
+use kybern_json::Value;
 use kybern_reconcile::Error;
 use kybern_reconcile::view::decode;
 
@@ -79,6 +82,12 @@ impl<'a> ReplicaSets<'a> {
                 same_template(s.template().and_then(normalize_template).as_ref(), desired_template.as_ref())
             })
         });
+        let position = position.or_else(|| {
+            let desired_template = with_decimal_quantities(desired_template?);
+            all.iter().position(|s| {
+                same_template(s.template().and_then(with_decimal_quantities).as_ref(), desired_template.as_ref())
+            })
+        });
         let new = position.map(|i| all.remove(i));
         Self { new, old: all }
     }
@@ -97,6 +106,33 @@ impl<'a> ReplicaSets<'a> {
     pub(super) fn max_old_revision(&self) -> i64 {
         self.old.iter().map(DecodedSet::revision).max().unwrap_or(0)
     }
+}
+
+/// Returns the normalized template with all quantities in one notation, so that `1Gi` equals `1073741824`.
+fn with_decimal_quantities(template: &PodTemplateSpec) -> Option<PodTemplateSpec> {
+    fn convert(node: &SchemaNode, value: &mut Value) -> Option<()> {
+        match value {
+            Value::Object(members) => {
+                for (name, member) in members.iter_mut() {
+                    node.member(name).and_then(|node| convert(node, member));
+                }
+            }
+            Value::Array(items) => {
+                for item in items {
+                    convert(node.element()?, item);
+                }
+            }
+            _ if node.ty == Type::Quantity => {
+                *value = Quantity::from_value(value).ok()?.formatted_like(Quantity::ZERO).to_string().into();
+            }
+            _ => {}
+        }
+        Some(())
+    }
+    let mut tree = kybern_json::to_value(template).ok()?;
+    kybern_api::template::normalize(&mut tree);
+    convert(&schema::node("io.k8s.api.core.v1.PodTemplateSpec")?, &mut tree);
+    kybern_json::from_value(tree).ok()
 }
 
 /// Returns true if two templates are equal except for the `pod-template-hash` label. Defaults must already have been
