@@ -64,9 +64,20 @@ impl LocalServer {
         Ok(Self { processes, api })
     }
 
+    /// Starts Kybern's API server, controllers and scheduler with their data in memory.
+    pub(crate) async fn envtest(program: &Path) -> Result<Self> {
+        let [port] = free_ports()?;
+        let mut processes = Processes::new(&std::env::temp_dir(), port)?;
+        let kubeconfig = processes.directory.join("kubeconfig");
+        let output = format!("--output={}", kubeconfig.display());
+        processes.spawn(program, &["envtest".to_owned(), "run".to_owned(), format!("--port={port}"), output])?;
+        let api = processes.wait_until_ready(|| ApiClient::for_local_kubeconfig(&kubeconfig, port)).await?;
+        Ok(Self { processes, api })
+    }
+
     /// Starts kube-controller-manager and kube-scheduler from the directory of `kube_apiserver`, without their rate
     /// limits. Returns the path of their kubeconfig.
-    pub(super) fn start_controllers(&mut self, kube_apiserver: &Path) -> Result<PathBuf> {
+    pub(crate) fn start_controllers(&mut self, kube_apiserver: &Path, extra_flags: &[String]) -> Result<PathBuf> {
         let [certificate, key, kubeconfig] =
             ["tls.crt", "tls.key", "kubeconfig"].map(|f| self.processes.directory.join(f));
         let server = format!("https://127.0.0.1:{}", self.processes.port);
@@ -81,9 +92,11 @@ impl LocalServer {
             ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=100000", "--kube-api-burst=100000"];
         let mut flags = fixed_flags.map(str::to_owned).to_vec();
         flags.push(format!("--kubeconfig={}", kubeconfig.display()));
-        for program in ["kube-controller-manager", "kube-scheduler"] {
-            self.processes.spawn(&kube_apiserver.with_file_name(program), &flags)?;
-        }
+        flags.extend_from_slice(extra_flags);
+        self.processes.spawn(&kube_apiserver.with_file_name("kube-scheduler"), &flags)?;
+        flags.push(format!("--service-account-private-key-file={}", key.display()));
+        flags.push(format!("--flex-volume-plugin-dir={}", self.processes.directory.join("plugins").display()));
+        self.processes.spawn(&kube_apiserver.with_file_name("kube-controller-manager"), &flags)?;
         Ok(kubeconfig)
     }
 

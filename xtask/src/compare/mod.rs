@@ -5,6 +5,7 @@
 
 mod access;
 mod client;
+mod controllers;
 mod fragments;
 mod generator;
 mod responses;
@@ -33,8 +34,8 @@ pub(crate) struct CompareArgs {
     #[arg(default_value = "")]
     filter: String,
     /// Path of kube-apiserver
-    #[arg(long, value_name = "PATH")]
-    kube_apiserver: PathBuf,
+    #[arg(long, value_name = "PATH", required_unless_present_any = ["controllers"])]
+    kube_apiserver: Option<PathBuf>,
     /// Path of etcd [default: the one beside kube-apiserver, or else the one in PATH]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
@@ -44,12 +45,14 @@ pub(crate) struct CompareArgs {
     /// Number of sequences for each kind
     #[arg(long, default_value_t = 50)]
     sequences: u64,
-    /// Seed of each kind's first sequence; the next ones count up from it
+    /// Seed of each kind's first sequence, or of the first generated scenario; the next ones count up from it
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Also list the cases in which only the wording of an error differs
     #[arg(long)]
     wording: bool,
+    #[command(flatten)]
+    scenarios: controllers::ControllerArgs,
 }
 
 /// The result of one case.
@@ -86,10 +89,16 @@ struct Comparison {
 /// Runs the selected cases and prints the differences.
 pub(crate) fn run(args: CompareArgs) -> Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let beside = Some(args.kube_apiserver.with_file_name("etcd")).filter(|path| path.is_file());
-        let etcd = args.etcd.clone().or(beside).unwrap_or_else(|| "etcd".into());
+        let programs = args.kube_apiserver.clone().map(|kube_apiserver| {
+            let beside = Some(kube_apiserver.with_file_name("etcd")).filter(|path| path.is_file());
+            (kube_apiserver, args.etcd.clone().or(beside).unwrap_or_else(|| "etcd".into()))
+        });
+        if args.scenarios.controllers {
+            return controllers::run(&args, programs).await;
+        }
+        let (kube_apiserver, etcd) = programs.context("--kube-apiserver is missing")?;
         let flags = [format!("--disable-admission-plugins={DISABLED_PLUGINS}"), "--allow-privileged".to_owned()];
-        let server = LocalServer::kubernetes(&args.kube_apiserver, &etcd, &std::env::temp_dir(), &flags).await?;
+        let server = LocalServer::kubernetes(&kube_apiserver, &etcd, &std::env::temp_dir(), &flags).await?;
         let mut reference = Client::new(server.api.clone());
         let version = reference.send(Request::new("GET", "/version", Value::Null)).await.body;
         let minor_version = version["gitVersion"].as_str().and_then(|version| minor_of(version.strip_prefix('v')?));
