@@ -169,8 +169,14 @@ impl<'a> DaemonSetSync<'a> {
     fn is_available(&self, pod: &OwnedPod<'_>) -> bool {
         pod.is_available(self.min_ready_seconds(), self.context.now)
     }
+    fn template_generation(&self) -> Option<&'a String> {
+        self.set.metadata.annotations.as_ref()?.get(TEMPLATE_GENERATION_ANNOTATION).filter(|text| !text.is_empty())
+    }
+    /// Returns true if the pod has the current template. The hash alone can also change if the template means the same,
+    /// or if the pod comes from another cluster.
     fn is_updated(&self, pod: &OwnedPod<'_>) -> bool {
         pod.label(HASH_LABEL) == self.hash
+            || self.template_generation().is_some_and(|generation| generation == pod.label(TEMPLATE_GENERATION_LABEL))
     }
     fn uses_rolling_update(&self) -> bool {
         let strategy = self.set.spec.update_strategy.as_ref();

@@ -5,7 +5,7 @@
 //! Otherwise a node that rejects the pod would get an endless series of pods.
 
 use super::nodes::NodePods;
-use super::{DaemonSetSync, TEMPLATE_GENERATION_ANNOTATION, TEMPLATE_GENERATION_LABEL, pod};
+use super::{DaemonSetSync, TEMPLATE_GENERATION_LABEL, pod};
 use crate::extracts::Phase;
 use crate::owned_pods::OwnedPod;
 use crate::pod_template::create_events;
@@ -73,8 +73,7 @@ impl<'a> DaemonSetSync<'a> {
     /// Creates the pod for a node on which `failures` pods have failed in a row.
     pub(super) fn create_pod(&self, node: &str, failures: u32) -> Result<Action, Error> {
         let mut pod = pod::new_pod(self.owner, self.template, self.hash, node, failures);
-        let annotations = self.set.metadata.annotations.as_ref();
-        if let Some(generation) = annotations.and_then(|a| a.get(TEMPLATE_GENERATION_ANNOTATION)) {
+        if let Some(generation) = self.template_generation() {
             pod.metadata.labels.get_or_insert_default().insert(TEMPLATE_GENERATION_LABEL.into(), generation.clone());
         }
         create(&pod, Some(create_events::<DaemonSet>(self.owner)))
