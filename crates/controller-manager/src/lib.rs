@@ -149,7 +149,12 @@ const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 /// Returns the field manager of a controller's writes. Tools such as Argo CD ignore the fields of [`NAME`]. As in
 /// Kubernetes, role aggregation has a manager of its own, by which it recognises the rules that it has written.
 fn field_manager(controller: &'static str) -> &'static str {
-    if controller == controllers::role_aggregation::NAME { controller } else { NAME }
+    match controller {
+        controllers::role_aggregation::NAME => controller,
+        // In Kubernetes, the API server runs these controllers.
+        "crd-naming-controller" | "crd-finalizer" => "kube-apiserver",
+        _ => NAME,
+    }
 }
 
 /// Runs all controllers until `cancel` is cancelled.
