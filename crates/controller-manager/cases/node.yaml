@@ -18,6 +18,7 @@ cases:
     key: n1
     at: 51
     want:
+      - &lease {require-current: leases.coordination.k8s.io kube-node-lease n1}
       - patch: nodes n1 /status
         with: {status: {conditions: [{type: Ready, status: Unknown, reason: NodeStatusUnknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}
       - event: "Normal NodeNotReady: Node n1 status is now: NodeNotReady"
@@ -28,18 +29,20 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
     want:
+      - *lease
+      - &node {require-current: nodes n1}
+      - groups:
+          - - {patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False", reason: NodeNotReady}]}}}
+            - event: "Warning NodeNotReady: Node is not ready"
       - patch: nodes n1
         with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:55Z"}]}}
-      - batch: [{patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False", reason: NodeNotReady}]}}}]
-      - event: "Warning NodeNotReady: Node is not ready"
-      - requeue: 300
   - name: no pods are evicted when all nodes are unhealthy
     key: n1
     at: 100
     with:
       Node n2: {status: {conditions: [{type: Ready, status: Unknown}]}}
       Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}
-    want: [{patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
+    want: [*lease, {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
   - name: NoExecute taints are removed when all nodes are unhealthy
     key: n1
     at: 100
@@ -48,7 +51,7 @@ cases:
       Node n1:
         spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:50Z"}]}
         status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}
-    want: [{patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
+    want: [*lease, {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
   - name: NoExecute tainting is rate-limited per zone
     key: n1
     at: 55
@@ -56,6 +59,7 @@ cases:
     objects:
       - {kind: Node, metadata: {name: n0, uid: n0}, spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:51Z"}]}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
+      - *lease
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
       - requeue: 6
   - name: waiting nodes are tainted in name order
@@ -65,6 +69,7 @@ cases:
     objects:
       - {kind: Node, metadata: {name: n0, uid: n0}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
+      - *lease
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
       - requeue: 10
   - name: other zones do not affect the rate limit
@@ -74,6 +79,7 @@ cases:
     objects:
       - {kind: Node, metadata: {name: n0, uid: n0, labels: {topology.kubernetes.io/zone: z}}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
+      - *lease
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute}]}}}
   - name: no pods are evicted in a small zone that is mostly unhealthy
     key: n1
@@ -83,6 +89,7 @@ cases:
       - {kind: Node, metadata: {name: n3, uid: n3}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
       - {kind: Node, metadata: {name: n4, uid: n4}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
+      - *lease
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
   - name: a user's NoExecute taint also evicts; a pod scheduled later gets its full toleration time
     key: n1
@@ -92,10 +99,12 @@ cases:
       - {kind: Pod, metadata: {name: intolerant, namespace: shop, uid: p}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: late, namespace: shop, uid: q}, spec: {nodeName: n1, tolerations: [{key: own, operator: Exists, tolerationSeconds: 15}]}, status: {phase: Running, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: "2030-01-01T00:00:10Z"}]}}
     want:
-      - patch: pods shop intolerant /status
-        with: {status: {conditions: [{type: DisruptionTarget}]}}
-      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/intolerant"
-      - {delete: pods shop intolerant, uid: p}
+      - *node
+      - groups:
+          - - patch: pods shop intolerant /status
+              with: {status: {conditions: [{type: DisruptionTarget}]}}
+            - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/intolerant"
+            - {delete: pods shop intolerant, uid: p}
       - requeue: 5
   - name: a pod is evicted when its toleration expires, and an unlimited toleration keeps it
     key: n1
@@ -109,10 +118,13 @@ cases:
       - {kind: Pod, metadata: {name: agent, namespace: shop, uid: q}, spec: {nodeName: n1, tolerations: [{operator: Exists}]}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: elsewhere, namespace: shop, uid: r}, spec: {nodeName: n2}, status: {phase: Running}}
     want:
-      - patch: pods shop p /status
-        with: {status: {conditions: [{type: DisruptionTarget, reason: DeletionByTaintManager}]}}
-      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
-      - {delete: pods shop p, uid: p}
+      - *lease
+      - *node
+      - groups:
+          - - patch: pods shop p /status
+              with: {status: {conditions: [{type: DisruptionTarget, reason: DeletionByTaintManager}]}}
+            - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
+            - {delete: pods shop p, uid: p}
   - name: not-ready and cordoned nodes get the matching taints
     key: n1
     at: 1
@@ -143,10 +155,12 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1}, status: {phase: Succeeded, conditions: [{type: DisruptionTarget, status: "False"}]}}
     want:
-      - patch: pods shop p /status
-        with: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: DeletionByTaintManager}]}}
-      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
-      - {delete: pods shop p, uid: p}
+      - *node
+      - groups:
+          - - patch: pods shop p /status
+              with: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: DeletionByTaintManager}]}}
+            - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
+            - {delete: pods shop p, uid: p}
       - requeue: 30
   - name: a condition's taint has a time, and a user's taint with another effect is kept
     key: n1
@@ -167,3 +181,45 @@ cases:
     key: n1
     without: [Node n1]
     want: []
+  - name: a heartbeat in the status counts although the Lease has expired
+    key: n1
+    before: [60]
+    at: 70
+    with: &heartbeat {Node n1: {status: {conditions: [{type: Ready, status: "True", lastHeartbeatTime: "2040-01-01T00:00:00Z"}]}}}
+    want: [{requeue: 40}]
+  - name: a heartbeat in the status expires by the local clock
+    key: n1
+    before: [60]
+    at: 111
+    with: *heartbeat
+    want: [*lease, {patch: nodes n1 /status}, {event: "Normal NodeNotReady: Node n1 status is now: NodeNotReady"}]
+  - name: a node with a fresh Lease keeps its pods although its status is still Unknown
+    key: n1
+    at: 10
+    with:
+      Node n1:
+        spec: &unreachable {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2029-12-31T00:00:00Z"}]}
+        status: {conditions: [{type: Ready, status: Unknown}]}
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1}, status: {conditions: [{type: Ready, status: "True"}]}}
+    want: [{requeue: 40}]
+  - name: a change from unreachable to not ready does not restart the tolerations
+    key: n1
+    at: 10
+    with: {Node n1: {spec: *unreachable, status: &not-ready {conditions: [{type: Ready, status: "False"}]}}}
+    want:
+      - patch: nodes n1
+        with: {spec: {taints: [{effect: NoSchedule}, {key: node.kubernetes.io/not-ready, timeAdded: "2029-12-31T00:00:00Z"}]}}
+      - requeue: 40
+  - name: an excluded node does not count as the last healthy one
+    key: n1
+    at: 10
+    with: {Node n1: {status: *not-ready}, Node n2: {metadata: {labels: {node.kubernetes.io/exclude-disruption: ""}}}}
+    want: [{patch: nodes n1, with: {spec: {taints: [{effect: NoSchedule}]}}}, {requeue: 40}]
+  - name: a node that cannot be tainted does not hold up the next one
+    key: n1
+    at: 10
+    with: {Node n1: {spec: {taints: [{key: node.kubernetes.io/not-ready, effect: NoSchedule, timeAdded: "2030-01-01T00:00:00Z"}]}, status: *not-ready}}
+    objects:
+      - {kind: Node, metadata: {name: n0, uid: n0}, spec: {}, status: *not-ready}
+    want: [{patch: nodes n1, with: {spec: {taints: [{effect: NoSchedule}, {effect: NoExecute}]}}}, {requeue: 40}]

@@ -90,3 +90,15 @@
     - create Deployment delay: {replicas: 1, spec.minReadySeconds: 2}
     - await Deployment delay NewReplicaSetAvailable
     - set Secret password: {deny: null}
+- name: a dependent stays if the definition of its owner is removed by force
+  slow: true
+  steps:
+    - create CustomResourceDefinition widgets
+    - create Widget db: {finalizers: [example.com/hold]}
+    - create Secret probe: {owners: [$owner Widget db], owners.0.uid: $id}
+    - await deleted Secret probe
+    - create Secret password: {owners: [$owner Widget db]}
+    - delete CustomResourceDefinition widgets
+    - set CustomResourceDefinition widgets: {finalizers: null}
+    - create Deployment delay: {replicas: 1, spec.minReadySeconds: 2}
+    - await Deployment delay NewReplicaSetAvailable

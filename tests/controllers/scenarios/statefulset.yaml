@@ -142,3 +142,9 @@
     - create StatefulSet db: {spec.podManagementPolicy: Parallel}
     - set Pod db-1: {deny: DELETE}
     - set StatefulSet db: {replicas: 0}
+- name: a claim stays with a StatefulSet of another API group
+  steps:
+    - create PersistentVolumeClaim data-db-0:
+        owners: [{apiVersion: example.com/v1, kind: StatefulSet, name: db, uid: $id, controller: true}]
+    - create StatefulSet db: {<<: *claims, retention.whenDeleted: Delete}
+    - delete StatefulSet db

@@ -3,6 +3,7 @@
 use super::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, object_key};
 use crate::kinds::ServedKinds;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kybern_api::object::{ObjectMeta, OwnerRef};
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::Resource;
@@ -57,15 +58,20 @@ fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
 /// Returns the state of an owner whose kind is not served. A dependent that is newer than the kind's removal is kept:
 /// it may be part of a restore that has not reached the definition yet.
 fn unknown_owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, dependent: &ObjectMeta) -> OwnerState {
-    match kinds.find_removed(&owner.api_version, &owner.kind) {
-        Some(removed)
-            if dependent.creation_timestamp <= removed.removed_at
-                && view.get::<CustomResourceDefinition>("", &removed.definition).is_none() =>
-        {
-            OwnerState::DefinitionDeleted(ObjectRef::typed::<CustomResourceDefinition>("", removed.definition.as_str()))
-        }
-        _ => OwnerState::Solid,
+    let Some(removed) = kinds.find_removed(&owner.api_version, &owner.kind) else { return OwnerState::Solid };
+    // The kind may have moved to a definition with another name, or to an extension API server.
+    let may_serve_kind = |item: &Item| {
+        let metadata = &item.object.metadata;
+        let is_in_group = metadata.name.split_once('.').is_some_and(|(_, group)| group == removed.group);
+        is_in_group && (metadata.name == removed.definition || metadata.creation_timestamp >= removed.removed_at)
+    };
+    if dependent.creation_timestamp > removed.removed_at
+        || kinds.aggregated_resources().known_versions.contains(owner.api_version.as_str())
+        || view.of::<CustomResourceDefinition>().iter().chain(view.of::<APIService>().iter()).any(may_serve_kind)
+    {
+        return OwnerState::Solid;
     }
+    OwnerState::DefinitionDeleted(ObjectRef::typed::<CustomResourceDefinition>("", removed.definition.as_str()))
 }
 
 /// Returns the state of one of the dependent's owners.

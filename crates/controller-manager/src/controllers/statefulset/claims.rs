@@ -2,7 +2,6 @@
 //! `persistentVolumeClaimRetentionPolicy` says to delete it with the pod or the StatefulSet.
 
 use super::identity::{claim_name, pod_name};
-use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -64,7 +63,7 @@ impl<'a> ClaimManager<'a> {
     fn has_stale_owner(&self, claim: &Item, ordinal: i64) -> bool {
         let pod = pod_name(&self.owner.metadata.name, ordinal);
         self.deletes_claims_on_scale_down()
-            && claim.object.metadata.owner_references.iter().any(|o| o.kind == Pod::KIND && o.name == pod)
+            && claim.object.metadata.owner_references.iter().any(|o| refers_to::<Pod>(o, &pod))
     }
 
     fn create_claim(&self, name: &str, template: &PersistentVolumeClaim, ordinal: i64) -> Result<Action, Error> {
@@ -121,9 +120,12 @@ impl<'a> ClaimManager<'a> {
     /// Returns the new owner references of a claim, or None if they are unchanged.
     fn desired_owners(&self, claim: &Object, pod: &Object, in_range: bool) -> Option<Vec<OwnerReference>> {
         let (set, current_owners) = (&self.owner.metadata, &claim.metadata.owner_references);
-        let refers_to = |o: &OwnerRef, kind: &str, name: &str| o.kind == kind && o.name == name;
         let is_set_or_pod =
-            |o: &&OwnerRef| refers_to(o, StatefulSet::KIND, &set.name) || refers_to(o, Pod::KIND, &pod.metadata.name);
+            |o: &&OwnerRef| refers_to::<StatefulSet>(o, &set.name) || refers_to::<Pod>(o, &pod.metadata.name);
+        // The claim of an earlier set or pod with the same name is left to the garbage collector.
+        if current_owners.iter().filter(is_set_or_pod).any(|o| o.uid != set.uid && o.uid != pod.metadata.uid) {
+            return None;
+        }
         let other_owners: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
         // If the claim has another controller, that controller determines its lifetime.
         let can_own = !other_owners.iter().any(|o| o.controller);
@@ -163,4 +165,8 @@ impl<'a> ClaimManager<'a> {
     fn deletes_claims_with_set(&self) -> bool {
         self.is_delete_policy(|p| p.when_deleted.as_deref())
     }
+}
+
+fn refers_to<K: k8s_openapi::Resource>(owner: &OwnerRef, name: &str) -> bool {
+    owner.api_version == K::API_VERSION && owner.kind == K::KIND && owner.name == name
 }

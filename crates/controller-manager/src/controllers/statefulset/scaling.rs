@@ -176,12 +176,10 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     fn update_claim_owners_for_condemned(&self) -> Plan {
-        let mut plan = Plan::none();
-        for (ordinal, pod) in self.condemned_pods() {
-            let in_range = false;
-            plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
-        }
-        plan
+        let (claims, in_range) = (self.claim_manager(), false);
+        let updates =
+            self.condemned_pods().flat_map(|(ordinal, pod)| claims.update_owners(pod.object, ordinal, in_range));
+        Plan::batch(updates.collect())
     }
 
     pub(super) fn delete_pod(&self, ordinal: i64, pod: &OwnedPod<'_>) -> Action {
