@@ -161,3 +161,8 @@ cases:
     want:
       - require-alive: replicasets.apps shop web rs
       - patch: pods shop orphan
+  - name: a pod in another namespace does not count, whatever owner it names
+    key: shop/web
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: other, uid: p, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}}
+    want: [{batch: [{create: pods shop}, {create: pods shop}]}]
