@@ -25,9 +25,9 @@ if [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] && [ "$(cat "$stamp" 2>/dev/null)" = "
   exit 0
 fi
 say "building RocksDB ($version) once into $ROCKSDB_LIB_DIR; about 4 minutes on two cores"
-work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-rocksdb.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-mkdir -p "$ROCKSDB_LIB_DIR"
+# An interrupted build continues with the object files in this directory.
+work=$ROCKSDB_LIB_DIR/build-$(cksum <<<"$version" | cut -d ' ' -f 1)
+mkdir -p "$work"
 
 grep -v '^util/build_version.cc$' "$sys/rocksdb_lib_sources.txt" | sed '/^\s*$/d' | awk -v w="$work" -v s="$sys/rocksdb" '
   { f = sprintf("%s/unity_%02d.cc", w, int((NR - 1) / 12)); printf "#include \"%s/%s\"\n", s, $1 > f }'
@@ -41,10 +41,11 @@ CXXFLAGS = $flags -std=c++20 -fPIC -include cstdint -w -DNDEBUG -DLZ4 -DHAVE_ALI
 OBJS = \$(patsubst %.cc,%.o,\$(wildcard $work/*.cc))
 all: \$(OBJS)
 	rm -f $work/librocksdb.a && \$(AR) rcs $work/librocksdb.a \$(OBJS)
-%.o: %.cc
-	@\$(CXX) \$(CXXFLAGS) -c \$< -o \$@ && echo "  \$(notdir \$<)"
+%.o:
+	@\$(CXX) \$(CXXFLAGS) -c \$*.cc -o \$@.partial && mv \$@.partial \$@ && echo "  \$(notdir \$*.cc)"
 M
-make -s -j"$(nproc)" -f "$work/Makefile" all
+make -s --no-builtin-rules -j"$(nproc)" -f "$work/Makefile" all || die_building RocksDB
 mv "$work/librocksdb.a" "$ROCKSDB_LIB_DIR/librocksdb.a"
 echo "$version" >"$stamp"
+rm -rf "$ROCKSDB_LIB_DIR"/build-*
 say "RocksDB is built: $(du -h "$ROCKSDB_LIB_DIR/librocksdb.a" | cut -f1)"

@@ -3,6 +3,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
-kybern=$program_dir/kybern
+require_root "remove the cluster"
+kybern=${KYBERN:-$program_dir/kybern}
 [ -x "$kybern" ] || die "kybern is not built; nothing to remove"
 "$kybern" dev delete --name "${KYBERN_NAME:-dev}"

@@ -1,5 +1,11 @@
 # Sourced by every script in the project. Sets the build and cache directories, which are outside the checkout.
-KYBERN_CACHE=${KYBERN_CACHE:-/var/cache/kybern}
+is_root() { [ "$(id -u)" = 0 ]; }
+if is_root || [ -w /var/cache/kybern ]; then
+  KYBERN_CACHE=${KYBERN_CACHE:-/var/cache/kybern}
+else
+  KYBERN_CACHE=${KYBERN_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kybern}
+fi
+case $KYBERN_CACHE in /*) ;; *) KYBERN_CACHE=$PWD/$KYBERN_CACHE ;; esac
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$KYBERN_CACHE/target}
 export ROCKSDB_LIB_DIR=${ROCKSDB_LIB_DIR:-$KYBERN_CACHE/rocksdb}
 export ROCKSDB_STATIC=1
@@ -9,8 +15,29 @@ profile=${KYBERN_PROFILE:-dev}
 # The directory with that profile's programs.
 program_dir=$CARGO_TARGET_DIR/${profile/#dev/debug}
 [ -n "${HOME:-}" ] && [ -d "$HOME/.cargo/bin" ] && PATH="$HOME/.cargo/bin:$PATH"
+# The programs that the scripts fetch come first. Debian leaves the sbin directories out for ordinary users.
+PATH=$KYBERN_CACHE/bin:$PATH:/usr/sbin:/sbin
 say() { printf '\033[1m==>\033[0m %s\n' "$*"; }
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
+require_root() { # ACTION
+  is_root || die "root is needed to $1; run this again $(as_root)"
+}
+as_root() { if command -v sudo >/dev/null; then echo 'with sudo'; else echo 'as root (su -)'; fi; }
+require_space() { # MEGABYTES [DIRECTORY]
+  local free directory=${2:-$KYBERN_CACHE} alternative=' or set KYBERN_CACHE elsewhere'
+  [ $# = 1 ] || alternative=
+  free=$(df -Pm "$directory" 2>/dev/null | awk 'NR == 2 { print $4 }') || true
+  [ "${free:-$1}" -ge "$1" ] ||
+    die "$directory has $free MB free, but $1 MB are needed; free some space$alternative, and run this again"
+}
+die_downloading() { # SUBJECT
+  require_space 500
+  die "cannot download $1; check the network and the proxy settings, and run this again"
+}
+die_building() { # SUBJECT
+  require_space 1000
+  die "cannot build $1; fix the error above, and run this again to continue"
+}
 # Prints the machine's architecture, using the name that images and packages use.
 architecture() {
   case $(uname -m) in x86_64) echo amd64 ;; aarch64) echo arm64 ;; *) uname -m ;; esac
@@ -18,16 +45,26 @@ architecture() {
 # Installs Debian packages: PACKAGE...
 install_packages() {
   command -v apt-get >/dev/null || die "install these with this machine's package manager, then run this again: $*"
-  [ "$(id -u)" = 0 ] || die "root is needed to install packages; run: sudo apt-get install $*"
-  say "installing $* (up to a minute)"
-  # Keep the packages from starting their services, because nodes run their own containerd.
-  local policy=/usr/sbin/policy-rc.d failed=
-  if [ -e "$policy" ]; then policy=; else printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod +x "$policy"; fi
-  { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; } \
-    >/dev/null || failed=1
-  [ -z "$policy" ] || rm -f "$policy"
-  [ -z "$failed" ] || die "the packages cannot be installed; see above, and run: apt-get install $*"
+  is_root || die "root is needed to install packages; run this $(as_root): apt-get update && apt-get install $*"
+  say "installing $*"
+  (
+    # Keep the packages from starting their services, because nodes run their own containerd.
+    policy=/usr/sbin/policy-rc.d
+    if [ ! -e $policy ] || grep -q '# Kybern' $policy; then
+      trap 'rm -f $policy' EXIT
+      printf '#!/bin/sh\n# Kybern is installing packages.\nexit 101\n' >$policy && chmod +x $policy
+    fi
+    export DEBIAN_FRONTEND=noninteractive
+    # An interrupted installation leaves its journal here.
+    [ -z "$(ls /var/lib/dpkg/updates)" ] || dpkg --configure -a || true
+    # A source that is down may not be needed.
+    apt-get update -qq || true
+    apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "$@"
+  ) >/dev/null && return
+  require_space 1000 /usr
+  die "cannot install $*; check the network and apt's error above, and run this again"
 }
+is_debian() { grep -qsx ID=debian /etc/os-release; }
 # Prints the path of this machine's kubectl, or nothing if there is none.
 kubectl_path() {
   if [ -n "${KUBECTL:-}" ]; then echo "$KUBECTL"; return; fi
@@ -37,8 +74,9 @@ kubectl_path() {
   newest=$(find "$(dirname "$(readlink -f "$found")")" -maxdepth 1 -name 'kubectl.1.*' | sort -V | tail -n 1)
   echo "${newest:-$found}"
 }
-# Prints the URL of the Debian mirror in this machine's apt configuration, or nothing if there is none.
+# Prints the URL of the Debian mirror in this machine's apt configuration, or the default one on other systems.
 debian_mirror() {
+  is_debian || { echo http://deb.debian.org/debian; return; }
   find /etc/apt \( -name '*.list' -o -name '*.sources' \) -exec cat {} + |
     awk '/^(deb |URIs:)/ { for (i = 2; i <= NF; i++) if ($i ~ /^[a-z+]+:\/\//) {
            sub(/\/$/, "", $i)

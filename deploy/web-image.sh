@@ -4,15 +4,18 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
+. "$here/tools.sh"
+umask 022
 out=$KYBERN_CACHE/images/web.tar
 if [ -f "$out" ] && [ "$out" -nt "$0" ]; then echo "$out"; exit 0; fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-image.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 mkdir -p "$root"/{bin,etc,tmp,www,proc,sys,dev,usr/bin,var/run} "$KYBERN_CACHE/images"
-cp /bin/busybox "$root/bin/busybox"
+busybox=$(static_busybox)
+cp "$busybox" "$root/bin/busybox"
 chmod 1777 "$root/tmp"
-for tool in $(/bin/busybox --list); do [ -e "$root/bin/$tool" ] || ln -s busybox "$root/bin/$tool"; done
+for tool in $("$busybox" --list); do [ -e "$root/bin/$tool" ] || ln -s busybox "$root/bin/$tool"; done
 printf 'root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n' >"$root/etc/passwd"
 printf 'root:x:0:\nnogroup:x:65534:\n' >"$root/etc/group"
 cat >"$root/bin/web" <<'W'

@@ -6,5 +6,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 . "$here/support/prerequisites.sh"
 cd "$here/.."
+install_missing_packages curl=curl git=git gcc=cc
+provide_rust
 provide_cargo_deny
 cargo deny --locked --workspace check advisories

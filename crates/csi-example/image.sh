@@ -6,6 +6,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
+. "$here/../../deploy/tools.sh"
 program=$1 sidecars=$2 out=$KYBERN_CACHE/images/csi-example.tar
 if [ -f "$out" ] && [ "$out" -nt "$0" ] && [ "$out" -nt "$program" ] && [ "$out" -nt "$sidecars" ]; then
   echo "$out"
@@ -17,7 +18,7 @@ root=$work/root
 mkdir -p "$root"/{bin,csi,dev,proc,registration,sys,tmp,var/lib/kubelet}
 install -m 755 "$program" "$root/bin/csi-example"
 install -m 755 "$sidecars" "$root/bin/csi-sidecars"
-install -m 755 /bin/busybox "$root/bin/busybox"
+install -m 755 "$(static_busybox)" "$root/bin/busybox"
 ln -s busybox "$root/bin/losetup"
 libraries=$(ldd "$program" "$sidecars" | grep -o '/[^ ]* (' | tr -d ' (' | sort -u)
 for library in $libraries; do install -D -m 755 "$library" "$root$library"; done

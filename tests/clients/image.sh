@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Builds the image in which the end-to-end tests run operators, and prints the path of its archive (docker save format):
 #   tests/clients/image.sh PROGRAM
-# It contains Debian's Python with kopf, the kopf operator, and PROGRAM, the operator written with the kube crate.
+# It contains Debian 12's Python with kopf, the kopf operator, and PROGRAM, the operator written with the kube crate.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
+. "$here/../../deploy/tools.sh"
+umask 022
 program=$1 images=$KYBERN_CACHE/images
 out=$images/operators.tar python=$images/kopf-layer.tar requirements=$here/python/operator-requirements.txt
 if [ -f "$out" ] && [ "$out" -nt "$0" ] && [ "$out" -nt "$program" ] && [ "$out" -nt "$here/python/greetings.py" ] &&
@@ -19,19 +21,16 @@ pack() { tar -C "$1" --sort=name --owner=0 --group=0 --numeric-owner -cf "$2.par
 
 if [ ! -f "$python" ] || [ "$python" -ot "$requirements" ] || [ "$python" -ot "$0" ]; then
   root=$work/python
-  mkdir -p "$work/packages" "$root"/{dev,proc,sys,tmp,certificate,operator}
+  mkdir -p "$root"/{dev,proc,sys,tmp,certificate,operator}
   chmod 1777 "$root/tmp"
   packages=(python3.11-minimal libpython3.11-minimal libpython3.11-stdlib libc6 libgcc-s1 libssl3 libexpat1 zlib1g
     libffi8 libbz2-1.0 liblzma5 libuuid1)
-  download() { (cd "$work/packages" && apt-get download "${packages[@]}"); }
-  { download || { apt-get update && download; }; } >"$work/log" 2>&1 ||
-    { tail -n 3 "$work/log" >&2; die "cannot download Debian's Python 3.11"; }
-  for package in "$work"/packages/*.deb; do dpkg -x "$package" "$root"; done
+  unpack_debian_packages bookworm "$root" "${packages[@]}"
   rm -rf "$root/usr/share" "$root"/usr/lib/*/gconv
   python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --retries 1 --no-compile \
     --only-binary :all: --implementation cp --python-version 3.11 --platform "manylinux2014_$(uname -m)" \
     --platform "manylinux_2_28_$(uname -m)" --target "$root/usr/lib/python3/dist-packages" \
-    --requirement "$requirements" >&2
+    --requirement "$requirements" >&2 || die_downloading kopf
   # This also compiles the modules that the operator imports to bytecode, so that pods start faster.
   chroot "$root" /usr/bin/python3.11 -E -c 'import aiohttp.web, kopf.cli'
   pack "$root" "$python"
@@ -40,6 +39,12 @@ fi
 mkdir -p "$work/own/operator" "$work/image"
 cp "$here/python/greetings.py" "$work/own/operator/"
 strip -o "$work/own/operator/operator" "$program"
+# The program gets this machine's libraries, which may be newer than Python's.
+ldd "$program" | grep -o '/[^ ]*' | xargs install -D --target-directory "$work/own/operator/lib"
+patchelf=$(debian_files bookworm patchelf patchelf)/usr/bin/patchelf
+loader=$(basename "$("$patchelf" --print-interpreter "$program")")
+"$patchelf" --set-interpreter "/operator/lib/$loader" --force-rpath --set-rpath /operator/lib "$work/own/operator/operator"
+chroot "$work/own" "/operator/lib/$loader" --list /operator/operator >/dev/null
 pack "$work/own" "$work/own.tar"
 layers=()
 for layer in "$python" "$work/own.tar"; do

@@ -39,6 +39,7 @@ npm_programs() {
   local directory=$KYBERN_CACHE/$1
   shift
   if [ "$(cat "$directory/packages" 2>/dev/null)" != "$*" ]; then
+    say "downloading $* from npm into $directory" >&2
     npm install --prefix "$directory" --ignore-scripts --no-audit --no-fund --loglevel error "$@" >&2 || return
     echo "$*" >"$directory/packages"
   fi
@@ -60,7 +61,7 @@ export default [
 CONFIG
 }
 
-install_shellcheck() { provide_package shellcheck shellcheck --version && command -v shellcheck; }
+install_shellcheck() { program_in shellcheck debian_programs shellcheck shellcheck; }
 install_ruff() { provide_python && program_in ruff python_programs ruff ruff==0.14.8; }
 install_mypy() { provide_python && program_in mypy python_programs mypy mypy==1.19.0; }
 install_tsc() { provide_node && program_in tsc npm_programs typescript typescript@5.9.3; }

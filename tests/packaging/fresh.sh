@@ -1,26 +1,36 @@
 #!/usr/bin/env bash
-# Builds Kybern inside a minimal Debian 12 tree with this machine's Rust toolchain, to detect packages that the scripts
-# and docs fail to mention. It builds twice, with the steps of up.sh and with `cargo install`, which takes 40 to 60 min.
+# Runs the README's two commands in minimal Debian trees that have only the last commit and this machine's registry
+# settings. A local server offers this machine's Rust toolchain to rustup. Prints the time of each phase.
+#   tests/packaging/fresh.sh [SUITE...]        by default bookworm and trixie
+# The first tree builds from cold. Later ones reuse its output, so list the oldest release first.
+# If KYBERN names a program, nothing is compiled: up.sh runs that program, and the tests' tools are only installed.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
-. "$here/../../deploy/debian-tree.sh"
-bind "${CARGO_HOME:-$HOME/.cargo}" /root/.cargo
-bind "${RUSTUP_HOME:-$HOME/.rustup}" /root/.rustup
-bind "$(git -C "$here/../.." rev-parse --path-format=absolute --git-common-dir)" /repository
-commit=$(git -C "$here/../.." rev-parse HEAD)
-install=(cargo install --locked --git file:///repository --rev "$commit" --root /usr/local kybern)
-mkdir -p "$tree/src"
-git -C "$here/../.." archive HEAD | tar -x -C "$tree/src"
-say "trying cargo install without the packages that the build needs"
-in_tree sh -c 'apt-get update -qq && apt-get install -y -qq --no-install-recommends gcc libc6-dev' >/dev/null
-if in_tree "${install[@]}" >"$tree/install.log" 2>&1; then die "the build unexpectedly succeeded"; fi
-grep -q 'apt-get install g++ make libclang-dev' "$tree/install.log" ||
-  { tail -n 20 "$tree/install.log"; die "the error does not name the missing packages"; }
-say "installing and building inside the tree"
-in_tree /src/deploy/setup.sh
-chroot "$tree" /var/cache/kybern/target/debug/kybern --version
-say "installing with cargo"
-in_tree env CARGO_TARGET_DIR=/var/cache/kybern/install "${install[@]}"
-chroot "$tree" /usr/local/bin/kybern --version
-say "Kybern builds on a fresh Debian 12"
+cd "$here/../.."
+require_root "create Debian trees"
+[ $# -gt 0 ] || set -- bookworm trixie
+mkdir -p "$KYBERN_CACHE"
+shared=$(mktemp -d "$KYBERN_CACHE/fresh.XXXXXX")
+mkdir "$shared"/{target,rocksdb,cargo-deny,registry}
+exec 3< <(exec python3 tests/support/rust-mirror.py "$shared/mirror")
+mirror_pid=$!
+trap 'kill "$mirror_pid" || true; rm -rf --one-file-system "$shared"' EXIT
+read -r url <&3 || die "cannot serve the Rust toolchain; see above"
+
+for suite; do (
+  . deploy/debian-tree.sh
+  chmod 755 "$tree"
+  mkdir "$tree/src"
+  git archive HEAD | tar -x -C "$tree/src"
+  for file in /etc/pip.conf ~/.config/pip/pip.conf ~/.npmrc ~/.cargo/config.toml; do
+    [ ! -f "$file" ] || install -D -m 600 "$file" "$tree${file/#$HOME//root}"
+  done
+  cp /etc/ssl/certs/ca-certificates.crt "$tree/usr/local/share/ca-certificates/host.crt"
+  for directory in target rocksdb cargo-deny; do bind "$shared/$directory" "/var/cache/kybern/$directory"; done
+  bind "$shared/registry" /root/.cargo/registry
+  [ -z "${KYBERN:-}" ] || install "$KYBERN" "$tree/opt/kybern"
+  with_tree_environment RUSTUP_DIST_SERVER="$url" RUSTUP_UPDATE_ROOT="$url" ${KYBERN:+KYBERN=/opt/kybern} \
+    unshare --mount --pid --kill-child "$here/fresh-inside.sh" "$tree"
+  say "passed on a fresh Debian ($suite)${KYBERN:+, without the build and the tests}"
+); done

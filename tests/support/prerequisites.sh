@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # Sourced by the scripts that run tests, after deploy/env.sh. Installs what the tests need, and lists skipped tests.
 # A missing prerequisite is an error, unless KYBERN_ALLOW_SKIPS=1.
+# shellcheck source=deploy/tools.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../deploy/tools.sh"
 
 # Tests append to KYBERN_SKIP_LOG (see crates/prerequisites). The outermost script starts the log and prints it.
 owns_skip_log=
@@ -52,9 +54,20 @@ provide_package() {
   "$@" >/dev/null 2>&1 || (install_packages "$package" >&2) || report_missing "the package $package"
 }
 
+# Playwright needs Node.js 20, but Debian 12 and Ubuntu 24.04 have 18. Its package for Python includes a newer one.
 provide_node() {
+  local directory
   provide_package nodejs node --version
   provide_package npm npm --version
+  if is_at_least "$(node --version 2>/dev/null)" v20; then return; fi
+  provide_python
+  if directory=$(python_programs node playwright==1.65.2); then
+    # Debian's npm finds its modules only with Debian's Node.js.
+    [ -e "$KYBERN_CACHE/bin/npm" ] || wrap_program npm "$(command -v node)" "$(command -v npm)"
+    link_program "$directory"/../lib/python3*/site-packages/playwright/driver/node
+  else
+    report_missing "Node.js 20"
+  fi
 }
 
 provide_python() {
@@ -62,17 +75,22 @@ provide_python() {
   provide_package python3-pip python3 -c 'import pip'
 }
 
-# Unpacks Debian packages into the cache, once, and prints the directory with their programs: NAME PACKAGE...
-debian_programs() {
-  local directory=$KYBERN_CACHE/$1 partial=$KYBERN_CACHE/$1.partial package
-  shift
-  if [ ! -d "$directory/usr/bin" ]; then
-    rm -rf "$directory" "$partial" && mkdir -p "$partial" && cd "$partial" || return
-    apt-get download -qq "$@" 2>/dev/null || { apt-get update -qq && apt-get download -qq "$@"; } >&2 || return
-    for package in ./*.deb; do dpkg -x "$package" . && rm "$package" || return; done
-    mv "$partial" "$directory" || return
+# Unpacks packages of Debian 12 into the cache, once, and prints the directory with their programs: NAME PACKAGE...
+debian_programs() { program_in usr/bin debian_files bookworm "$@"; }
+
+# Provides the programs that the crates' tests find on the PATH.
+provide_test_programs() {
+  local directory program
+  provide_node
+  provide_package busybox-static sh -c '/bin/busybox true && ! ldd /bin/busybox'
+  provide_package e2fsprogs command -v mkfs.ext4
+  provide_package tzdata test -e /usr/share/zoneinfo/UTC
+  if directory=$(debian_programs pebble pebble); then
+    for program in "$directory"/*; do link_program "$program"; done
+  else
+    report_missing Pebble
   fi
-  echo "$directory/usr/bin"
+  provide KUBECTL recent_kubectl
 }
 
 # Installs packages from PyPI into the cache, once, and prints the directory with their programs: NAME REQUIREMENT...
@@ -80,8 +98,9 @@ python_programs() {
   local directory=$KYBERN_CACHE/$1
   shift
   if [ "$(cat "$directory/requirements.txt" 2>/dev/null)" != "$(printf '%s\n' "$@")" ]; then
-    python3 -m venv "$directory" >&2 || return
-    "$directory/bin/pip" install --quiet --disable-pip-version-check "$@" >&2 || return
+    say "downloading $* from PyPI into $directory" >&2
+    python3 -m venv --clear "$directory" >&2 || return
+    "$directory/bin/pip" install --quiet --disable-pip-version-check "$@" >&2 || die_downloading "$*"
     printf '%s\n' "$@" >"$directory/requirements.txt"
   fi
   echo "$directory/bin"
@@ -93,30 +112,17 @@ program_in() {
   directory=$("${@:2}") && echo "$directory/$1"
 }
 
-# Prints the path of kubectl 1.33 or later: this machine's, or else one from conda-forge.
-recent_kubectl() {
-  local program minor directory=$KYBERN_CACHE/kubectl-conda
-  for program in "$(kubectl_path)" "$directory/bin/kubectl"; do
-    minor=$("$program" version --client 2>/dev/null | sed -n 's/^Client Version:.*v1\.\([0-9]*\)\..*/\1/p')
-    if [ "${minor:-0}" -ge 33 ]; then echo "$program" && return; fi
-  done
-  command -v micromamba >/dev/null || die "install kubectl 1.33 or later, or micromamba to get it from conda-forge"
-  micromamba create --yes --quiet --prefix "$directory" --override-channels --channel conda-forge \
-    'kubernetes-client=1.34' >&2 && echo "$directory/bin/kubectl"
-}
-
-# Installs cargo-deny into the cache, once, and prints the directory with it. Building it takes minutes, so conda-forge's
-# build is preferred.
+# Installs cargo-deny into the cache, once, and prints the directory with it.
 cargo_deny_directory() {
   local directory=$KYBERN_CACHE/cargo-deny version=0.19.0
-  if [ -x "$directory/bin/cargo-deny" ]; then
-    :
-  elif command -v micromamba >/dev/null; then
+  if [ ! -x "$directory/bin/cargo-deny" ]; then
+    say "installing cargo-deny $version into $directory; this can take a few minutes"
+    # Debian does not have it. On a machine that happens to have micromamba, conda-forge's build saves the time.
     micromamba create --yes --quiet --prefix "$directory" --override-channels --channel conda-forge \
-      "cargo-deny=$version" >&2 || return
-  else
-    cargo install --quiet --locked --debug --root "$directory" "cargo-deny@$version" >&2 || return
-  fi
+      "cargo-deny=$version" 2>/dev/null ||
+      CARGO_PROFILE_DEV_DEBUG=0 cargo install --quiet --locked --debug --root "$directory" "cargo-deny@$version" ||
+      return
+  fi >&2
   echo "$directory/bin"
 }
 

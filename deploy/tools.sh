@@ -1,0 +1,133 @@
+# shellcheck shell=bash
+# Sourced after env.sh. Fetches programs into the cache. An interrupted download leaves nothing that counts as complete.
+
+is_at_least() { # VERSION MINIMUM
+  [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$2" ]
+}
+
+# Installs the packages whose program or file is missing: PACKAGE=PROGRAM-OR-FILE...
+install_missing_packages() {
+  local missing=() pair
+  for pair; do
+    case ${pair#*=} in
+      /*) compgen -G "${pair#*=}" ;;
+      *) command -v "${pair#*=}" ;;
+    esac >/dev/null || missing+=("${pair%%=*}")
+  done
+  [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
+}
+
+# Puts a program on the PATH that env.sh sets: FILE [NAME]
+link_program() {
+  mkdir -p "$KYBERN_CACHE/bin" && ln -sfn "$1" "$KYBERN_CACHE/bin/${2:-${1##*/}}" && hash -r
+}
+
+# Puts a command on that PATH: NAME COMMAND...
+wrap_program() {
+  local file=$KYBERN_CACHE/bin/$1
+  mkdir -p "${file%/*}" && printf '#!/bin/bash\nexec %s"$@"\n' "$(printf '%q ' "${@:2}")" >"$file.partial" &&
+    chmod 755 "$file.partial" && mv "$file.partial" "$file" && hash -r
+}
+
+# Downloads a program, once, and verifies it with the checksum that its publisher keeps in URL.sha256: URL FILE
+download_program() {
+  local checksum curl=(curl --fail --silent --show-error --location --connect-timeout 20 --speed-time 60)
+  [ ! -x "$2" ] || return 0
+  say "downloading $1" >&2
+  { checksum=$("${curl[@]}" "$1.sha256") && "${curl[@]}" --create-dirs --output "$2.partial" "$1"; } ||
+    die_downloading "$1"
+  sha256sum --check --status <<<"${checksum:0:64}  $2.partial" ||
+    die "cannot use $1: the download does not match its checksum; run this again"
+  chmod 755 "$2.partial" && mv "$2.partial" "$2"
+}
+
+# Unpacks packages of a Debian release without installing them. apt verifies the signatures: SUITE DIRECTORY PACKAGE...
+unpack_debian_packages() (
+  suite=$1 directory=$2 apt=$KYBERN_CACHE/debian/$1.apt keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+  shift 2
+  exec >&2
+  command -v apt-get >/dev/null || die "cannot download $* from Debian without apt; use Debian or Ubuntu"
+  install_missing_packages "debian-archive-keyring=$keyring"
+  say "downloading $* from Debian ($suite) into $KYBERN_CACHE"
+  mkdir -p "$directory" "$apt"/{archives,lists}/partial "$apt/downloads" || die_downloading "$*"
+  exec 9<"$apt" && flock 9 && cd "$apt/downloads" && rm -f ./*.deb || exit
+  echo "deb [signed-by=$keyring arch=$(architecture) target=Packages] $(debian_mirror) $suite main" >"$apt/sources.list"
+  cat >"$apt/apt.conf" <<CONFIG
+Dir::Etc { sourcelist "$apt/sources.list"; sourceparts "/dev/null"; preferences "/dev/null"; preferencesparts "/dev/null"; };
+Dir::State { lists "$apt/lists"; status "/dev/null"; };
+Dir::Cache "$apt" { pkgcache "pkgcache.bin"; };
+Acquire::GzipIndexes "false";
+APT { Default-Release ""; Sandbox::User "root"; };
+#clear APT::Update;
+CONFIG
+  get() { apt-get -qq --config-file "$apt/apt.conf" "$@"; }
+  get download "$@" 2>/dev/null || { get --error-on=any update && get download "$@"; } || die_downloading "$*"
+  for file in ./*.deb; do dpkg -x "$file" "$directory" || die_downloading "$*"; done
+  rm ./*.deb
+)
+
+# Unpacks Debian packages into the cache, once, and prints the directory: SUITE NAME PACKAGE...
+debian_files() {
+  local directory=$KYBERN_CACHE/$2
+  if [ ! -d "$directory/usr" ]; then
+    rm -rf "$directory" "$directory.partial"
+    unpack_debian_packages "$1" "$directory.partial" "${@:3}" && mv -T "$directory.partial" "$directory" || return
+  fi
+  echo "$directory"
+}
+
+# Prints the path of the busybox for images. This machine's own may need libraries, or have other tools.
+static_busybox() {
+  local directory=
+  if command -v apt-get >/dev/null; then
+    directory=$(debian_files bookworm busybox busybox-static) || return
+  elif [ ! -x /bin/busybox ] || ldd /bin/busybox >/dev/null 2>&1; then
+    die "cannot build the image: install a statically linked /bin/busybox"
+  fi
+  echo "$directory/bin/busybox"
+}
+
+is_recent_kubectl() { # PROGRAM
+  is_at_least "$("$1" version --client 2>/dev/null | sed -n 's/^Client Version: v//p')" 1.33
+}
+
+# Prints the path of kubectl 1.33 or later: this machine's, or else Debian's.
+recent_kubectl() {
+  local program remedy='install kubectl 1.33 or later, and set KUBECTL to its path'
+  program=$(kubectl_path)
+  if ! is_recent_kubectl "$program"; then
+    [ -z "${KUBECTL:-}" ] || die "$KUBECTL is too old, or does not run; $remedy"
+    command -v apt-get >/dev/null || die "kubectl is missing or too old; $remedy"
+    program=$(debian_files forky kubectl kubectl)/usr/bin/kubectl || return
+    is_recent_kubectl "$program" || die "Debian's kubectl does not run on this machine; $remedy"
+    link_program "$program" || return
+  fi
+  echo "$program"
+}
+
+has_rust() { # VERSION
+  local -x RUSTUP_AUTO_INSTALL=0
+  is_at_least "$(rustc --version | cut -d ' ' -f 2)" "$1" && cargo fmt --version && cargo clippy --version
+} >/dev/null 2>&1
+
+# Installs the toolchain that ./rust-toolchain.toml names: with the user's rustup, or else with one in the cache.
+provide_rust() {
+  local name version directory=$KYBERN_CACHE/rust root=${RUSTUP_UPDATE_ROOT:-https://static.rust-lang.org/rustup}
+  version=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
+  if has_rust "$version"; then return; fi
+  if ! command -v rustup >/dev/null; then
+    download_program "$root/dist/$(uname -m)-unknown-linux-gnu/rustup-init" "$directory/rustup-init"
+    # rustup acts as the program whose name it is called by. The wrappers keep it out of the user's home directory.
+    mkdir -p "$directory/bin"
+    for name in cargo cargo-clippy cargo-fmt clippy-driver rustc rustdoc rustfmt rustup; do
+      ln -f "$directory/rustup-init" "$directory/bin/$name"
+      wrap_program "$name" env "RUSTUP_HOME=$directory" "$directory/bin/$name"
+    done
+  fi
+  say "installing Rust $version with clippy and rustfmt into $(cd / && rustup show home)"
+  # rustup does not repair a toolchain whose installation was killed.
+  rm -rf "$directory/toolchains/$version"-* "$directory/update-hashes"
+  rustup toolchain install "$version" --no-self-update --profile minimal --component clippy,rustfmt ||
+    die_downloading "Rust $version"
+  has_rust "$version" || die "Rust $version does not run; check that $(command -v cargo) is rustup's cargo"
+}
