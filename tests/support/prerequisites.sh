@@ -84,7 +84,6 @@ provide_test_programs() {
   provide_node
   provide_package busybox-static sh -c '/bin/busybox true && ! ldd /bin/busybox'
   provide_package e2fsprogs command -v mkfs.ext4
-  provide_package tzdata test -e /usr/share/zoneinfo/UTC
   if directory=$(debian_programs pebble pebble); then
     for program in "$directory"/*; do link_program "$program"; done
   else
