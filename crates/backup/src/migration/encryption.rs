@@ -115,10 +115,10 @@ impl Decryptor {
     /// Fails if the value cannot be decrypted. The message includes the remedy.
     pub fn decrypt<'v>(&self, etcd_key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
         let Some(ciphertext) = value.strip_prefix(ENCRYPTED_VALUE_PREFIX) else { return Ok(Cow::Borrowed(value)) };
-        let mut parts = ciphertext.splitn(4, |byte| *byte == b':');
+        let mut parts = ciphertext.splitn(3, |byte| *byte == b':');
         let mut next_part = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
-        let (provider, _version, key_name) = (next_part(), next_part(), next_part());
-        let data = parts.next().unwrap_or_default();
+        let (provider, _version) = (next_part(), next_part());
+        let name_and_data = parts.next().unwrap_or_default();
         let provider = match provider {
             "aescbc" => Provider::AesCbc,
             "aesgcm" => Provider::AesGcm,
@@ -130,10 +130,11 @@ impl Decryptor {
             _ => bail!("it is encrypted by an unknown provider"),
         };
         // Try every key with this name, because different resources in the configuration may use the same name for
-        // different keys.
-        let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == key_name);
-        let plaintext =
-            keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plaintext| is_object(plaintext));
+        // different keys. A name may contain colons.
+        let decrypt =
+            |key: &Key| key.decrypt(etcd_key, name_and_data.strip_prefix(key.name.as_bytes())?.strip_prefix(b":")?);
+        let keys = self.keys.iter().filter(|key| key.provider == provider);
+        let plaintext = keys.filter_map(decrypt).find(|plaintext| is_object(plaintext));
         plaintext.map(Cow::Owned).context(if self.keys.is_empty() {
             "it is encrypted: pass the EncryptionConfiguration of the old cluster with --encryption-provider-config"
         } else {
