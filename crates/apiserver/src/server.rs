@@ -196,7 +196,8 @@ impl ApiServer {
         Box::pin(async move {
             let state = &self.0;
             let client: Arc<dyn Transport> = Arc::new(self.loopback_transport());
-            state.tasks.spawn(supervised_task("kubernetes-service", state, &client, kubernetes_service::run));
+            let bootstrap: Arc<dyn Transport> = Arc::new(self.bootstrap_transport());
+            state.tasks.spawn(supervised_task("kubernetes-service", state, &bootstrap, kubernetes_service::run));
             state.tasks.spawn_until_stop(supervised_task("service-repair", state, &client, repair::run));
             state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
             let sampler = supervised_task("usage-history", state, &client, |state, _| sample_nodes(state));
@@ -227,12 +228,18 @@ impl ApiServer {
         LocalTransport::for_server(self.0.clone())
     }
 
+    /// Returns a loopback transport for the objects without which no pod can run. Admission webhooks can deny its
+    /// requests, but those that cannot be called are skipped, because their own pods may be waiting for these objects.
+    pub fn bootstrap_transport(&self) -> LocalTransport {
+        LocalTransport::for_bootstrap(self.0.clone())
+    }
+
     /// Creates the system namespaces and priority classes, unless they already exist.
     ///
     /// # Errors
     /// When the store cannot be written.
     pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { create_system_objects(&self.loopback_transport()).await })
+        Box::pin(async move { create_system_objects(&self.bootstrap_transport()).await })
     }
 
     /// Returns a receiver for the list of served custom resources. The list has one version of each resource: the

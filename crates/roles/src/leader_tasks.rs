@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed write is retried while the cluster starts.
@@ -223,8 +224,14 @@ impl LeaderTasks {
 
     async fn bootstrap(&self) {
         // Retry until the API server has created the namespaces that the default objects go into.
+        let mut next_warning = Instant::now() + BOOTSTRAP_TIMEOUT;
         while let Err(e) = self.create_default_objects().await {
-            tracing::debug!("cannot create all default objects yet: {e:#}");
+            if Instant::now() < next_warning {
+                tracing::debug!("cannot create all default objects yet: {e:#}");
+            } else {
+                tracing::warn!("cannot create the default roles and objects: {e:#}; retrying");
+                next_warning = Instant::now() + BOOTSTRAP_TIMEOUT;
+            }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -240,7 +247,7 @@ impl LeaderTasks {
     }
 
     async fn create_default_objects(&self) -> anyhow::Result<()> {
-        let (api, hasher) = (self.api.loopback_transport(), TokenHasher::new(&self.cert_manager.keys()));
+        let (api, hasher) = (self.api.bootstrap_transport(), TokenHasher::new(&self.cert_manager.keys()));
         level::initialize(&api).await?;
         let (tokens, defaults) = tokio::join!(
             join_tokens::store_configured(&api, &hasher, &self.tokens),

@@ -316,12 +316,13 @@ impl Server {
     ) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let startup_task = {
-            let (config, api, manager) = (self.config.clone(), self.transport.clone(), self.cert_manager.clone());
+            let (config, api, manager) =
+                (self.config.clone(), self.api.bootstrap_transport(), self.cert_manager.clone());
             let clock = self.snapshot_source.clock;
             supervise::spawn("startup", &stop, move |stop| {
                 let (config, api, manager) = (config.clone(), api.clone(), manager.clone());
                 async move {
-                    stop.run_until_cancelled(startup::finish(&config, &*api, &manager, clock, agent_needs_join)).await;
+                    stop.run_until_cancelled(startup::finish(&config, &api, &manager, clock, agent_needs_join)).await;
                 }
             })
         };

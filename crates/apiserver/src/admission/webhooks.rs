@@ -5,6 +5,7 @@ use super::reinvocation::MutationRounds;
 use super::review::{ReviewCache, ReviewRequest, WebhookResponse};
 use super::webhook_cache::Webhook;
 use crate::audit::Level;
+use crate::listeners::local::{BOOTSTRAP_USER_AGENT, SERVER_USER};
 use crate::registry::kinds::Resource;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -159,12 +160,10 @@ impl AdmissionPipeline<'_> {
                     None => Ok(Some(response)),
                 }
             }
-            Err(error) if spec.ignores_failure => {
-                tracing::warn!(
-                    webhook = spec.name,
-                    error,
-                    "cannot call the admission webhook; ignoring it because of its failure policy"
-                );
+            Err(error) if spec.ignores_failure || self.is_bootstrap() => {
+                let reason =
+                    if spec.ignores_failure { "because of its failure policy" } else { "to start the cluster" };
+                tracing::warn!(webhook = spec.name, error, "cannot call the admission webhook; ignoring it {reason}");
                 self.auth.add_audit_annotation(
                     call.annotation_key(&format!("failed-open.{}", call.stage)),
                     spec.name.clone(),
@@ -173,6 +172,12 @@ impl AdmissionPipeline<'_> {
             }
             Err(error) => Err(Status::internal(format!("failed calling webhook {:?}: {error}", spec.name))),
         }
+    }
+
+    /// Returns true for a request from this server's own bootstrap transport.
+    fn is_bootstrap(&self) -> bool {
+        let auth = self.auth;
+        auth.in_process && auth.attributes.user.name == SERVER_USER && auth.user_agent == BOOTSTRAP_USER_AGENT
     }
 
     /// Sends a review and reads the response.

@@ -42,6 +42,10 @@ pub struct LocalTransport {
 
 /// The user agent for the server's own requests.
 const SERVER_USER_AGENT: &str = "kybern-apiserver";
+/// The user agent for the requests that create the objects without which no pod can run.
+pub(crate) const BOOTSTRAP_USER_AGENT: &str = "kybern-apiserver/bootstrap";
+/// The user for the server's own requests.
+pub(crate) const SERVER_USER: &str = "system:apiserver";
 
 /// The response to a request.
 struct Response {
@@ -68,9 +72,14 @@ impl LocalTransport {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
         Self::new(
             server,
-            Arc::new(UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() }),
+            Arc::new(UserInfo { name: SERVER_USER.into(), groups, ..UserInfo::default() }),
             SERVER_USER_AGENT,
         )
+    }
+
+    /// Like [`Self::for_server`], with the user agent for bootstrap requests.
+    pub(crate) fn for_bootstrap(server: Arc<ServerState>) -> Self {
+        Self { user_agent: BOOTSTRAP_USER_AGENT.to_owned(), ..Self::for_server(server) }
     }
 
     /// Sends a request and records its result for the audit log. `term` is the Raft term in which the writer is the
