@@ -326,6 +326,9 @@ impl Server {
                 }
             })
         };
+        let (api, name) = (self.transport.clone(), self.config.name.clone());
+        let node_role_task =
+            supervise::spawn("node-role", &stop, move |stop| super::node_role::run(api.clone(), name.clone(), stop));
         let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
@@ -358,7 +361,7 @@ impl Server {
         stop.cancel();
         for task in started_tasks
             .into_iter()
-            .chain([key_receiver_task, snapshot_task, startup_task])
+            .chain([key_receiver_task, node_role_task, snapshot_task, startup_task])
             .chain(key_encryption_task)
             .chain(audit_webhook_task)
         {
