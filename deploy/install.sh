@@ -15,6 +15,8 @@ Options:
   --release-key FILE   The publisher's public key. It verifies the archive, and is kept for upgrades
                        [default: /etc/kybern/release-key.pem]
   --with-agent         Let the server run pods too: sets `with-agent: true` in /etc/kybern/config.yaml
+  --for-import         Prepare a running k3s server for `kybern import --from-k3s`: also install the container
+                       runtime, start nothing, and leave the checks to the import's dry run
   --no-start           Do not enable and start the service
   --no-check           Do not check the machine first
 
@@ -246,7 +248,8 @@ install_files() {
   done
   if [ -f "$work/config.yaml" ]; then stage 600 "$work/config.yaml" "$config_file"; fi
   if [ -n "$key" ]; then stage 644 "$key" "$stored_key"; fi
-  chmod 700 "$config"
+  # The server opens the directory this far if write-kubeconfig-mode lets others read the kubeconfig.
+  case $(stat -c %a "$config") in 701 | 710 | 711) ;; *) chmod 700 "$config" ;; esac
   commit
 }
 
@@ -287,7 +290,9 @@ check_program() {
 check_role() { # ROLE FLAGS...
   if [ "$1" = agent ]; then install_packages; fi
   if [ -n "$check" ]; then
-    "$program" check "$@" || die "this machine is not ready; fix the failures above, or skip the check with --no-check"
+    "$program" check "$@" && return
+    [ "$role" != server ] || [ ! -d /var/lib/rancher/k3s/server ] || say "to take over from k3s, use --for-import"
+    die "this machine is not ready; fix the failures above, or skip the check with --no-check"
   fi
 }
 
@@ -313,7 +318,7 @@ prepare_local_agent() { # SERVER-FLAGS...
     die "cannot add \"with-agent: true\" to $config_file; add it by hand"
 }
 
-from=${INSTALL_KYBERN_FROM:-} start=1 check=1 key='' with_agent='' changed='' agent_was_running=''
+from=${INSTALL_KYBERN_FROM:-} start=1 check=1 key='' with_agent='' for_import='' changed='' agent_was_running=''
 config_file=${KYBERN_CONFIG_FILE:-$config/config.yaml}
 if [ "${INSTALL_KYBERN_SKIP_START:-}" = true ]; then start=; fi
 if [ "${INSTALL_KYBERN_SKIP_CHECK:-}" = true ]; then check=; fi
@@ -332,6 +337,7 @@ while [ $# -gt 0 ]; do
       ;;
     --release-key=*) key=${1#*=} ;;
     --with-agent) with_agent=1 ;;
+    --for-import) for_import=1 start='' check='' ;;
     --no-start) start= ;;
     --no-check) check= ;;
     -h | --help)
@@ -370,8 +376,11 @@ fi
 services=$role
 if [ -z "$role" ] && [ -f $config/server.env ]; then services=server; fi
 if [ "$services" != server ] && [ -n "$with_agent" ]; then die "--with-agent is for servers"; fi
+if [ "$services" != server ] && [ -n "$for_import" ]; then die "--for-import is for servers"; fi
 
 check_program
+# k3s keeps its containerd and runc in its own data directory.
+if [ -n "$for_import" ]; then install_packages; fi
 if [ -n "$role" ]; then
   check_role "$role" "$@"
   write_settings "$@"
@@ -386,6 +395,10 @@ if command -v systemctl >/dev/null; then
   case $(systemctl is-active kybern-agent.service 2>/dev/null) in activ*) agent_was_running=1 ;; esac
 fi
 install_files
+if [ -n "$for_import" ]; then
+  say "installed, but not started; next, run: kybern import --from-k3s --dry-run"
+  exit 0
+fi
 for service in $services; do start_service "$service"; done
 if [ "$role" = server ] && [ -n "$start" ]; then
   say "to add machines, run this here: kybern token create --role agent"

@@ -87,3 +87,19 @@ KYBERN_URL=https://127.0.0.1:1 KYBERN_TOKEN=secret expect 0 'kybern-agent is'
 expect 0 'kybern-agent is'
 grep -qx 'KYBERN_TOKEN="secret"' /etc/kybern/agent.env || die "the token was not stored"
 if grep -q kybern-server calls; then die "a server was started"; fi
+
+say "testing a machine on which k3s has the ports and the only container runtime"
+rm -r /etc/kybern calls bin/{containerd,runc}
+mkdir programs
+find /usr/bin -mindepth 1 -maxdepth 1 ! -name containerd ! -name runc -exec ln -st programs {} +
+stand_in bin/apt-get "echo \"\$*\" >>$work/calls"
+stand_in kybern-1.2.3/kybern "[ \$1 != check ]"
+expect 1 'is not ready' --from kybern-1.2.3 --no-start
+expect 1 'is for servers' --for-import agent
+PATH=$work/bin:$work/programs expect 0 'kybern import --from-k3s --dry-run' --from kybern-1.2.3 --for-import
+grep -q '^install .* containerd runc$' calls || die "the runtime was not installed"
+if grep -qE 'start|enable' calls; then die "a service was started"; fi
+[ "$(stat -c %a /etc/kybern)" = 700 ] || die "the settings are not private"
+chmod 711 /etc/kybern
+expect 0 'kybern-server is'
+[ "$(stat -c %a /etc/kybern)" = 711 ] || die "an upgrade has locked users out of the kubeconfig"

@@ -12,6 +12,7 @@ use kybern_authn::tls::{Identity, TrustStore};
 use kybern_keys::KeyStore;
 use kybern_support::kubeconfig;
 use parking_lot::Mutex;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -270,7 +271,13 @@ impl CertificateManager {
             kubeconfig::create_parent_dir(path, self.config.kubeconfig_mode.unwrap_or_default())?;
             kubeconfig::create(path, "kybern", &self.config.url, &keys, self.api_clock.now())?;
         }
-        self.config.kubeconfig_mode.map_or(Ok(()), |mode| kubeconfig::set_mode(path, mode))
+        let Some(mode) = self.config.kubeconfig_mode else { return Ok(()) };
+        // The packages make this directory private. Those who may read the file must be able to reach it.
+        let search_bits = (mode & 0o044) >> 2;
+        if let Some(dir) = path.parent().filter(|_| path.as_os_str() == kubeconfig::DEFAULT_PATH && search_bits != 0) {
+            kubeconfig::set_mode(dir, dir.metadata()?.mode() | search_bits)?;
+        }
+        kubeconfig::set_mode(path, mode)
     }
 }
 
