@@ -35,6 +35,7 @@ cases:
     key: first
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}]}}}
     want: [{event: "Warning NodeExists: Node n1 already exists, and a join token cannot replace it: delete the Node, or approve this request if the new machine replaces the node"}]
+  - {name: a join token claims an imported node, key: first, with: {Node n1: {status: {nodeInfo: {bootID: imported}}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io first /approval}]}
   - {name: a node renews its own certificate, key: renewed, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
   - {name: a node renews its own expired certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {groups: ["kybern:expired-nodes"]}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
   - {name: an expired node cannot renew another node's certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {username: "system:node:n2", groups: ["kybern:expired-nodes"]}}}, want: []}

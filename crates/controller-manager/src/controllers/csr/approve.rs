@@ -88,6 +88,13 @@ fn plan(
     Ok(plan)
 }
 
+/// Returns true if a Node exists, unless `kybern import` has created it and no agent has reported for it yet.
+fn is_claimed(view: &View, name: &str) -> Result<bool, Error> {
+    let Some(item) = view.get::<Node>("", name) else { return Ok(false) };
+    let node: Node = decode(item)?;
+    Ok(node.status.and_then(|status| status.node_info).is_none_or(|info| info.boot_id != "imported"))
+}
+
 fn review_request(
     view: &View,
     spec: &CertificateSigningRequestSpec,
@@ -113,7 +120,7 @@ fn review_request(
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
             // If this were approved, the holder of a join token could wait for any node to become NotReady, take over
             // the node's identity, and read its pods' Secrets.
-            (false, true) if view.get::<Node>("", node).is_some() => {
+            (false, true) if is_claimed(view, node)? => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \
                      delete the Node, or approve this request if the new machine replaces the node"
