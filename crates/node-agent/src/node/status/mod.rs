@@ -117,7 +117,8 @@ impl NodeStatusUpdater {
             Ok(written) => written.bytes,
             Err(e) if e.reason == Reason::AlreadyExists => {
                 let metadata = json!({ "labels": self.labels(), "annotations": self.annotations() });
-                let path = ObjectPath { name: &self.config.name, ..path };
+                // Like the kubelet, use the subresource: a webhook for Nodes may be waiting for this node's pods.
+                let path = ObjectPath { name: &self.config.name, subresource: "status", ..path };
                 self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await?.bytes
             }
             Err(e) => return Err(e.into()),
