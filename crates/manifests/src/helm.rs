@@ -39,6 +39,10 @@ pub struct ChartRelease {
     pub set: BTreeMap<String, Value>,
     /// The chart's archive. If not empty, it is used instead of `chart`.
     pub archive: Vec<u8>,
+    /// True if existing objects of other owners are adopted.
+    pub take_ownership: bool,
+    /// True if the fields of other managers are overwritten.
+    pub force_conflicts: bool,
     /// Warnings about settings that have no effect.
     pub warnings: Vec<String>,
 }
@@ -133,13 +137,20 @@ impl Helm {
             let (name, value) = to_set_flag(key, value);
             add_flag(name, &value);
         }
+        if release.take_ownership {
+            arguments.push("--take-ownership".into());
+        }
+        // Helm 3 has no server-side apply, and always overwrites.
+        if release.force_conflicts && !self.run(&["version".into(), "--short".into()]).await?.starts_with(b"v3.") {
+            arguments.extend(["--server-side=true".into(), "--force-conflicts".into()]);
+        }
         let mut chart = release.chart.clone();
         if !release.archive.is_empty() {
             let file = self.home.join(format!("{}.{}.tgz", release.namespace, release.name));
             chart = files.write(file, &release.archive)?;
         }
         arguments.extend(["--".to_owned(), release.name.clone(), chart]);
-        self.run(&arguments).await
+        self.run(&arguments).await.map(drop)
     }
 
     /// Uninstalls a release. Returns false if the release does not exist.
@@ -150,11 +161,11 @@ impl Helm {
         let namespace = format!("--namespace={}", id.namespace);
         match self.run(&["uninstall".into(), namespace, "--".into(), id.name.clone()]).await {
             Err(error) if error.to_string().contains("release: not found") => Ok(false),
-            result => result.map(|()| true),
+            result => result.map(|_| true),
         }
     }
 
-    async fn run(&self, arguments: &[String]) -> Result<()> {
+    async fn run(&self, arguments: &[String]) -> Result<Vec<u8>> {
         let mut command = Command::new(&self.program);
         // A systemd service has no home directory, so helm would write its caches to the root directory.
         command.args(arguments).env("KUBECONFIG", &self.kubeconfig).env("HOME", &self.home);
@@ -162,7 +173,7 @@ impl Helm {
             command.env(format!("HELM_{variable}_HOME"), self.home.join(directory));
         }
         command.envs(kybern_client::http::proxy::child_environment());
-        process::run(command, TIMEOUT).await.map(drop)
+        process::run(command, TIMEOUT).await
     }
 }
 
@@ -225,5 +236,12 @@ mod tests {
         assert!(log.contains(" -- web -x\n") && log.ends_with("a: 1\n"), "{log}");
         assert!(std::fs::read_dir(dir.path().join("home")).unwrap().next().is_none(), "the values file is removed");
         assert_eq!(helm.uninstall(&release.id()).await.unwrap_err().to_string(), "helm: no");
+        let release = ChartRelease { take_ownership: true, force_conflicts: true, ..release };
+        for (version, flags) in [("v3.19.0", ""), ("v4.2.0", " --server-side=true --force-conflicts")] {
+            write_program(&program, &format!("#!/bin/sh\necho {version}\necho \"$*\" >\"$0.log\"\n")).unwrap();
+            helm.install(&release).await.unwrap();
+            let log = std::fs::read_to_string(dir.path().join("helm.log")).unwrap();
+            assert!(log.ends_with(&format!("--take-ownership{flags} -- web -x\n")), "{log}");
+        }
     }
 }

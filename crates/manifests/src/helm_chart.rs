@@ -79,6 +79,7 @@ pub fn to_release(chart: &ManifestObject, configs: &[ManifestObject], static_dir
         version: spec.take_text("version")?,
         set: spec.take_map("set")?.into_iter().collect(),
         archive: STANDARD.decode(content.trim()).context("spec.chartContent")?,
+        take_ownership: spec.take_bool("takeOwnership")?.unwrap_or_default(),
         ..ChartRelease::default()
     };
     spec.add_values(&chart.id, &mut release)?;
@@ -108,6 +109,11 @@ impl Spec {
         value.as_str().map(str::to_owned).with_context(|| format!("spec.{field}: must be a string; put it in quotes"))
     }
 
+    fn take_bool(&mut self, field: &str) -> Result<Option<bool>> {
+        let Some(value) = self.0.remove(field) else { return Ok(None) };
+        value.as_bool().map(Some).with_context(|| format!("spec.{field}: must be true or false"))
+    }
+
     fn take_map(&mut self, field: &str) -> Result<Map> {
         to_map(self.0.remove(field).unwrap_or_default()).with_context(|| format!("spec.{field}: must be a map"))
     }
@@ -117,6 +123,7 @@ impl Spec {
         release.values.extend(Some(self.take_text("valuesContent")?).filter(|values| !values.is_empty()));
         let values = Some(self.take_map("values")?).filter(|values| !values.is_empty());
         release.values.extend(values.map(|values| Value::from(values).to_string()));
+        release.force_conflicts = self.take_bool("forceConflicts")?.unwrap_or(release.force_conflicts);
         for field in self.0.keys() {
             if !FIELDS_WITHOUT_EFFECT.contains(&field.as_str()) && field != "createNamespace" {
                 bail!("spec.{field} is not supported");
@@ -159,7 +166,10 @@ mod tests {
         assert_eq!((local.chart.as_str(), local.namespace.as_str()), ("/static/charts/web.tgz", "kube-system"));
         let sparse = read("{chart: web, valuesContent: , set: , createNamespace: true, bootstrap: true}", &[]).unwrap();
         assert_eq!(sparse.warnings, ["HelmChart kube-system/web: spec.bootstrap has no effect"]);
+        let forced = read("{chart: web, takeOwnership: true, forceConflicts: true}", &[]).unwrap();
+        assert!(forced.take_ownership && forced.force_conflicts && !sparse.take_ownership && !sparse.force_conflicts);
         for (spec, expected) in [
+            ("{chart: web, takeOwnership: 1}", "spec.takeOwnership: must be true or false"),
             ("{chart: 'https://%{KUBERNETES_API}%/static/../web.tgz'}", "spec.chart: must not contain .."),
             ("{}", "spec.chart is missing"),
             ("{chart: web, version: 1.10}", "spec.version: must be a string; put it in quotes"),
