@@ -4,7 +4,7 @@
 use super::list_values::FileVisitor;
 use super::{component_args, k3s_keys, suggestion};
 use crate::cli::{AgentArgs, ServerArgs};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Arg, Args, Command};
 use kybern_json::Map;
 use kybern_node_support::settings_file::{self, describe_syntax_error, without_empty_end};
@@ -100,15 +100,25 @@ pub(super) fn parse(text: &str) -> Result<ConfigFile> {
     let text = without_empty_end(text);
     let describe = |error: YamlError| anyhow!(describe_error(&error, text));
     let untyped = parse_untyped(text)?;
-    let unknown_keys = untyped.keys().filter(|key| !file_keys().contains(&key.as_str()));
-    if let Some((line, key)) = unknown_keys.map(|key| (line_of_key(text, key), key)).min() {
-        bail!("{}{}", line_prefix(line), describe_unknown_key(key, file_keys()));
-    }
+    check_keys(text, &untyped)?;
     Ok(ConfigFile {
         server: parse_role(text, &untyped).map_err(describe)?,
         agent: parse_role(text, &untyped).map_err(describe)?,
         keys: untyped.iter().filter(|(_, value)| !value.is_null()).map(|(key, _)| key.clone()).collect(),
     })
+}
+
+/// Reports the unknown keys together, because a file from k3s usually has several.
+fn check_keys(text: &str, untyped: &Map) -> Result<()> {
+    const MAX_REPORTED: usize = 10;
+    // This key of k3s asks for what Kybern always does.
+    let is_redundant = |key: &str| key == "secrets-encryption" && untyped.get(key).is_some_and(|value| *value == true);
+    let unknown = untyped.keys().filter(|key| !file_keys().contains(&key.as_str()) && !is_redundant(key));
+    let mut unknown: Vec<_> = unknown.take(MAX_REPORTED).map(|key| (line_of_key(text, key), key)).collect();
+    unknown.sort();
+    let problems = unknown.iter().map(|(line, key)| line_prefix(*line) + &describe_unknown_key(key, file_keys()));
+    ensure!(unknown.is_empty(), "{}", problems.collect::<Vec<_>>().join("; also "));
+    Ok(())
 }
 
 /// Parses the text without checking its keys or the types of its values.
@@ -231,6 +241,7 @@ mod tests {
         assert_eq!(file.server.tls_san, ["0123"]);
         assert_eq!(file.server.disable, ["traefik", "servicelb"]);
         assert_eq!((file.agent.node_label.len(), file.agent.upstream_dns.len()), (0, 1));
+        assert!(parse("secrets-encryption: true\nwith-agent: true").unwrap().server.with_agent);
         assert_eq!(parse("token: 12e4567").unwrap().server.token.as_deref(), Some("12e4567"));
     }
 
@@ -238,7 +249,9 @@ mod tests {
     fn errors_are_a_single_line_that_states_the_remedy() {
         for (text, expected) in [
             ("debug: true\ncluster-cdir: 10.0.0.0/8\n", "unknown key `cluster-cdir`; did you mean `cluster-cidr`?"),
-            ("egress-selector-mode: agent\n", "`kybern config show --all` lists the keys"),
+            ("selinux: true\ndocker: true\n", "configuration; also line 2: k3s' key `docker`"),
+            ("secrets-encryption: false\n", "always encrypts Secrets"),
+            ("no-such-thing: agent\n", "`kybern config show --all` lists the keys"),
             ("tls-san:\n\t- a\n", "line 2 is indented with a tab; use spaces"),
             ("debug: true\nserver:https://a:6443\n", "line 2 must have the form `key: value`"),
             ("flannel-iface: eth0\n", "line 1: k3s' key `flannel-iface` is not supported: use `node-ip`"),

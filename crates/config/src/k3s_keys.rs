@@ -13,9 +13,22 @@ const RENAMED_KEYS: [(&str, &str); 9] = [
     ("resolv-conf", "upstream-dns"),
 ];
 
+/// Other keys, with the advice for them.
+const OTHER_KEYS: [(&str, &str); 8] = [
+    ("disable-agent", "it is not needed, because a server runs pods only with `with-agent: true`"),
+    ("disable-cloud-controller", "it is not needed, because Kybern has no cloud controller"),
+    ("disable-helm-controller", "use `disable: helm-controller`"),
+    ("docker", "Kybern runs pods with containerd, or with the runtime at `runtime-endpoint`"),
+    ("egress-selector-mode", "it is not needed, because servers always reach pods through the agents"),
+    ("prefer-bundled-bin", "it is not needed, because Kybern uses the machine's programs"),
+    ("secrets-encryption", "Kybern always encrypts Secrets, so remove it"),
+    ("selinux", "containers are NOT confined by SELinux until you set `enable_selinux` in containerd's configuration"),
+];
+
 /// Returns what to do about a key from k3s, or `None` if the key is not known.
 pub(super) fn advice(key: &str) -> Option<String> {
-    RENAMED_KEYS.iter().find(|(name, _)| *name == key).map(|(_, renamed)| format!("use `{renamed}`"))
+    let find = |table: &[(&str, &'static str)]| table.iter().find(|(name, _)| *name == key).map(|(_, text)| *text);
+    find(&RENAMED_KEYS).map(|renamed| format!("use `{renamed}`")).or_else(|| find(&OTHER_KEYS).map(str::to_owned))
 }
 
 #[cfg(test)]
@@ -25,6 +38,9 @@ mod tests {
 
     #[test]
     fn advice_names_existing_keys() {
+        for (key, _) in OTHER_KEYS {
+            assert!(!file_keys().contains(&key), "{key}");
+        }
         for (key, other) in RENAMED_KEYS {
             assert!(!file_keys().contains(&key) && file_keys().contains(&other), "{key}");
         }

@@ -424,7 +424,8 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
 /// Fails unless the text is `FIRST-LAST`, with at least one port.
 pub fn parse_node_ports(text: &str) -> Result<(u16, u16)> {
     let range = text.split_once('-').and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()));
-    let range = range.filter(|(first, last)| 0 < *first && first <= last);
+    // Kubernetes accepts a range that begins with 0, which is not a usable port.
+    let range = range.map(|(first, last)| (first.max(1), last)).filter(|(first, last)| first <= last);
     range.with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))
 }
 

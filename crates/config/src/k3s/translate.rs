@@ -125,7 +125,7 @@ impl Translation {
             }
             "disable-helm-controller" if parse_bool(value) == Some(false) => {}
             "disable-helm-controller" => self.add("disable", "helm-controller"),
-            "selinux" => return Err("the agent turns SELinux support on if the machine has it".into()),
+            "selinux" if parse_bool(value) == Some(false) => {}
             "runtime-endpoint" => self.set("runtime-endpoint", value.trim_start_matches("unix://")),
             key if file_keys().contains(&key) => self.add(key, value),
             key if key.starts_with('$') => return Err("set it in the environment of Kybern's services".into()),
