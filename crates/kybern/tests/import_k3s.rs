@@ -33,7 +33,7 @@ impl Machine {
         let [keys, older] = [(); 2].map(|()| ClusterKeys::create(SystemClock::default().now()).unwrap());
         machine.write("k3s/server/tls/service.key", keys.service_account.0.concat() + &older.service_account.0[0]);
         machine.write("k3s/server/tls/client-ca.crt", keys.client_ca.trusted_pem());
-        let aescbc = json!({"keys": [{"name": "aescbckey", "secret": STANDARD.encode([0; 32])}]});
+        let aescbc = json!({"keys": [{"name": "key-22:27:05Z", "secret": STANDARD.encode([0; 32])}]});
         let encryption = json!({
             "kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
             "resources": [{"resources": ["secrets"], "providers": [{"aescbc": aescbc}, {"identity": {}}]}],
@@ -43,6 +43,10 @@ impl Machine {
         fs::set_permissions(machine.path("k3s/storage/db/table"), fs::Permissions::from_mode(0o460)).unwrap();
         machine.write("k3s/config.yaml", "node-name: pi\nnode-ip: 127.0.0.1\ntoken: hunter2\ntls-san: a.example\n");
         machine.write("k3s/k3s.service", "ExecStart=/usr/local/bin/k3s \\\n    server \\\n\t'-d' \\\n\t'k3s' \\\n\n");
+        fs::create_dir(machine.path("bin")).unwrap();
+        for program in ["bin/containerd", "bin/runc"] {
+            write_program(Path::new(&machine.path(program)), "#!/bin/sh\necho 1.7.0\n").unwrap();
+        }
         machine.write(DATABASE, "");
         let database = Connection::open(machine.path(DATABASE)).unwrap();
         database.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
@@ -56,11 +60,28 @@ impl Machine {
         database.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
         insert(config_map("settings", "new"), false, false);
         insert(config_map("deleted", ""), false, true);
-        let secret = [&b"k8s:enc:aescbc:v1:aescbckey:"[..], &[0; 16], &STANDARD.decode(ENCRYPTED_SECRET).unwrap()];
+        let secret = [&b"k8s:enc:aescbc:v1:key-22:27:05Z:"[..], &[0; 16], &STANDARD.decode(ENCRYPTED_SECRET).unwrap()];
         insert(("/registry/secrets/default/a".into(), secret.concat()), true, false);
         insert(config_map("local-path-config", &json!([machine.path("k3s/storage")]).to_string()), true, false);
-        for node in ["pi", "other"] {
-            insert(entry("minions", "Node", json!({"metadata": {"name": node}})), true, false);
+        insert(unreachable_webhook(), true, false);
+        for name in ["default", "kube-system"] {
+            insert(entry("namespaces", "Namespace", json!({"metadata": {"name": name}})), true, false);
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "pi", "uid": "node-pi", "controller": true});
+        let pod = json!({
+            "metadata": {"name": "hook", "namespace": "default", "uid": "hook", "ownerReferences": [owner]},
+            "spec": {"nodeName": "pi", "containers": [{"name": "injected", "image": "i"}]},
+            "status": {"phase": "Running", "podIP": "10.42.7.2"},
+        });
+        insert(entry("pods/default", "Pod", pod), true, false);
+        for (node, range) in [("pi", "10.42.7.0/24"), ("other", "10.99.0.0/24")] {
+            let taints = ["gpu", "node.kubernetes.io/not-ready"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
+            let metadata = json!({
+                "name": node, "uid": format!("node-{node}"), "labels": {"disk": "ssd"},
+                "finalizers": ["wrangler.cattle.io/node"],
+            });
+            let spec = json!({"podCIDR": range, "podCIDRs": [range], "taints": taints, "providerID": "k3s://a"});
+            insert(entry("minions", "Node", json!({"metadata": metadata, "spec": spec})), true, false);
             let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
             let volume = json!({"metadata": {"name": node, "uid": node}, "spec": {
                 "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
@@ -114,6 +135,21 @@ fn entry(prefix: &str, kind: &str, object: Value) -> (String, Vec<u8>) {
     (format!("/registry/{prefix}/{}", object["metadata"]["name"].as_str().unwrap()), value)
 }
 
+/// Returns a webhook that must admit many writes, but whose Service does not exist.
+fn unreachable_webhook() -> (String, Vec<u8>) {
+    let object = json!({"metadata": {"name": "hook"}, "webhooks": [{
+        "name": "hook.example.org", "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "hook"}},
+        "rules": [{
+            "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"],
+            "resources": ["secrets", "nodes", "pods", "clusterroles", "namespaces", "services"],
+        }],
+    }]});
+    let (version, kind) = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration");
+    let value = kybern_api::codec::etcd_value(version, kind, object.to_string().as_bytes()).unwrap();
+    ("/registry/validatingwebhookconfigurations/hook".into(), value)
+}
+
 fn config_map(name: &str, content: &str) -> (String, Vec<u8>) {
     let object = json!({"metadata": {"name": name, "namespace": "kube-system"}, "data": {"config.json": content}});
     entry("configmaps/kube-system", "ConfigMap", object)
@@ -141,13 +177,14 @@ async fn objects_and_volumes_survive_the_import_and_the_removal_of_k3s() {
     let machine = Machine::new();
     machine.write("kybern.yaml", "with-agent: false\n");
     let (all_files, k3s_files) = (files(&machine.0), files(machine.path("k3s")));
-    assert!(machine.import("--dry-run").unwrap().contains("5 objects would be imported"));
+    assert!(machine.import("--dry-run").unwrap().contains("11 objects would be imported"));
     assert!(files(&machine.0) == all_files);
     let output = machine.import("").unwrap();
     assert_eq!(output.matches("k3s/storage/db").count(), 1, "only the other node's volume is endangered: {output}");
     assert!(files(machine.path("k3s")) == k3s_files);
     assert_eq!(kybern_keys::load(Path::new(&machine.path("data"))).unwrap().unwrap().service_account.0.len(), 3);
     machine.assert_refused("holds the data of a cluster");
+    assert!(machine.import("--dry-run").unwrap_err().contains("holds the data of a cluster"));
     fs::remove_dir_all(machine.path("k3s")).unwrap();
 
     let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
@@ -165,6 +202,22 @@ async fn objects_and_volumes_survive_the_import_and_the_removal_of_k3s() {
     let get = async |path: &str| -> Value {
         kybern_json::from_slice(&api.get_raw(&format!("/api/v1/{path}")).await.unwrap()).unwrap()
     };
+    let role = "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-scheduler";
+    for path in [role, "/api/v1/namespaces/default/services/kubernetes"] {
+        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(120);
+        while api.get_raw(path).await.is_err() {
+            assert!(tokio::time::Instant::now() < deadline, "{path} is missing: {}", machine.read("log"));
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    }
+    // The webhook still blocks the controllers, so the specs are as they were imported.
+    let (node, taints) = (get("nodes/pi").await, json!([{"key": "gpu", "effect": "NoSchedule"}]));
+    assert_eq!(node["spec"], json!({"podCIDR": "10.42.7.0/24", "podCIDRs": ["10.42.7.0/24"], "taints": taints}));
+    assert!(node["metadata"]["labels"]["disk"] == "ssd" && node["metadata"]["finalizers"].is_null(), "{node}");
+    assert_eq!(node["status"]["nodeInfo"]["bootID"], "imported");
+    assert_eq!(get("nodes/other").await["spec"], json!({"taints": taints}));
+    let pod = get("namespaces/default/pods/hook").await;
+    assert!(pod["spec"]["nodeName"] == "pi" && pod["status"]["podIP"].is_null(), "{pod}");
     assert_eq!(get("namespaces/kube-system/configmaps/settings").await["data"]["config.json"], "new");
     assert_eq!(get("configmaps?fieldSelector=metadata.name%3Ddeleted").await["items"], json!([]));
     assert_eq!(get("namespaces/default/secrets/a").await["data"]["password"], "eHl6enk=");
@@ -181,6 +234,7 @@ fn each_setting_is_translated_or_reported() {
     let machine = Machine::new();
     machine.write("k3s/config.yaml.d/a.yaml", "tls-san+: [b.example]\nnode-label: a=1\nwrite-kubeconfig-mode: 0644\n");
     machine.write("k3s/config.yaml.d/b.YML", "node-label: b=2\nkubelet-arg: [pod-max-pids=99, v=2]\ndebug: yes\n");
+    machine.write("k3s/config.yaml.d/c.yaml", "selinux: true\nservice-node-port-range: 0-32767\n");
     machine.write("k3s/config.yaml.d/c.bak", "[");
     machine.write("k3s/k3s.service.d/a.conf", "ExecStart=\nExecStart=k3s server -d k3s --docker --disable=traefik,x");
     machine.write("k3s/k3s.service.env", "K3S_NODE_NAME='overridden'\nHTTP_PROXY='hunter2'\n");
@@ -194,6 +248,7 @@ node-ip: "127.0.0.1"
 node-label: ["b=2"]
 node-name: "pi"
 pod-max-pids: 99
+service-node-port-range: "0-32767"
 tls-san: ["a.example", "b.example"]
 with-agent: true
 write-kubeconfig-mode: "0644"
@@ -201,6 +256,10 @@ write-kubeconfig-mode: "0644"
     assert_eq!(machine.read("kybern.yaml").replace(&machine.path("data"), "data"), expected);
     for setting in ["token", "kubelet-arg v", "docker", "disable", "$HTTP_PROXY", "`debug: true`"] {
         assert!(output.contains(&format!("{setting} is left out")), "{setting}: {output}");
+    }
+    for note in ["NOT confined by SELinux", "configurations/hook is down", "kubelet-port: 10250", "export KUBECONFIG="]
+    {
+        assert!(output.contains(note), "{note}: {output}");
     }
     assert!(!output.contains("hunter2") && output.matches("k3s/storage/db").count() == 2, "{output}");
     assert!(files(machine.path("data/storage")).is_empty());
@@ -217,12 +276,17 @@ fn bad_input_changes_nothing() {
         ("k3s/server/tls/service.key", "", "service account key"),
         (DATABASE, "not a database", "restore it from a backup"),
         ("kybern.yaml", "node-name: another", "`node-name` in kybern.yaml conflicts"),
+        ("kybern.yaml", "runtime-endpoint: /nonexistent/containerd.sock", "could not run pods"),
         (COPIED_FILE, "newer rows", "move it away"),
     ] {
         let machine = Machine::new();
         machine.write(file, content);
         machine.assert_refused(expected);
+        assert!(machine.import("--dry-run").unwrap_err().contains(expected), "{expected}");
     }
+    let machine = Machine::new();
+    fs::remove_dir_all(machine.path("k3s/storage")).unwrap();
+    machine.assert_refused("mount its disk again");
     let machine = Machine::new();
     std::os::unix::fs::symlink("k3s/storage", machine.path("data")).unwrap();
     machine.assert_refused("belongs to k3s");
@@ -246,7 +310,6 @@ fn a_running_k3s_or_pod_is_refused() {
 fn an_interrupted_import_can_be_repeated() {
     let machine = Machine::new();
     let cp = PathBuf::from(machine.path("bin/cp"));
-    fs::create_dir(machine.path("bin")).unwrap();
     write_program(&cp, "#!/bin/sh\n/bin/cp \"$@\"\necho No space left >&2\nexit 1\n").unwrap();
     machine.assert_refused("No space left");
     write_program(&cp, "#!/bin/sh\nexec </dev/null\n/bin/cp \"$@\"\nkill -9 $PPID\n").unwrap();

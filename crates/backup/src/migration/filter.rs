@@ -22,7 +22,7 @@ const BUILT_IN_REASON: &str = "Kybern has this built in";
 
 /// Resources whose objects are all skipped: group, plural name and reason.
 const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
-    ("", "nodes", "nodes register themselves when they join the new cluster"),
+    ("", "nodes", "they register again, without the labels and taints that were set with kubectl"),
     ("", "events", "they expire within an hour"),
     ("certificates.k8s.io", "certificatesigningrequests", "they are for the CA of the old cluster"),
     ("certificates.k8s.io", "podcertificaterequests", "nodes request the certificates of their pods again"),
@@ -211,7 +211,7 @@ fn remove_finalizers(object: &mut Value, names: &[&str]) -> Result<(), &'static 
 }
 
 /// Keeps some of the items in a list in the object's metadata. Removes a list that becomes empty.
-fn retain_in_metadata(object: &mut Value, field: &str, is_kept: impl Fn(&Value) -> bool) {
+pub(super) fn retain_in_metadata(object: &mut Value, field: &str, is_kept: impl Fn(&Value) -> bool) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     let Some(items) = metadata.get_mut(field).and_then(Value::as_array_mut) else { return };
     items.retain(is_kept);
@@ -237,14 +237,20 @@ fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
     }
     if let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) {
         spec.remove("nodeName");
+    }
+    reset_pod_status(pod);
+    Ok(())
+}
+
+/// Makes a pod look as if it had never started. It keeps its generated ResourceClaims.
+pub(super) fn reset_pod_status(pod: &mut Value) {
+    if let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) {
         spec.remove("ephemeralContainers");
     }
-    let qos_class = pod["status"]["qosClass"].clone();
-    pod["status"] = json!({"phase": "Pending"});
-    if qos_class.is_string() {
-        pod["status"]["qosClass"] = qos_class;
+    if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
+        status.retain(|key, _| key == "qosClass" || key == "resourceClaimStatuses");
     }
-    Ok(())
+    pod["status"]["phase"] = "Pending".into();
 }
 
 #[cfg(test)]

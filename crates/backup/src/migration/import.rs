@@ -6,6 +6,7 @@
 use super::crd;
 use super::encryption::Decryptor;
 use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
+use super::k3s::nodes::{KeptNodes, keep_on_node};
 use super::k3s::storage::LocalStorage;
 use super::report::{Report, resource_name};
 use super::volumes::describe_if_endangered;
@@ -57,6 +58,8 @@ pub struct ImportOptions {
     pub client_ca: Option<String>,
     /// The new place of k3s' local volumes.
     pub local_storage: Option<LocalStorage>,
+    /// Set if the same machines form the new cluster, so that the Nodes and their pods are imported too.
+    pub nodes: Option<KeptNodes>,
 }
 
 /// The result of an import.
@@ -67,6 +70,8 @@ pub struct ImportOutcome {
     pub service_cidrs: Vec<String>,
     /// The volumes whose data the old cluster's uninstaller would delete.
     pub endangered_volumes: Vec<String>,
+    /// The imported configurations of admission webhooks, as `RESOURCE/NAME`.
+    pub webhooks: Vec<String>,
 }
 
 /// Imports a snapshot's objects into a data directory that holds no cluster yet. Changes nothing if it fails. If
@@ -139,6 +144,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
 struct Importer<'a> {
     decryptor: &'a Decryptor,
     local_storage: Option<&'a LocalStorage>,
+    nodes: Option<&'a KeptNodes>,
     keys: ClusterKeys,
     filter: ObjectFilter,
     /// The storage formats of custom resources, keyed by resource name.
@@ -146,6 +152,7 @@ struct Importer<'a> {
     report: Report,
     service_cidrs: Vec<String>,
     endangered_volumes: Vec<String>,
+    webhooks: Vec<String>,
     now: Timestamp,
 }
 
@@ -153,6 +160,7 @@ impl<'a> Importer<'a> {
     fn new<F: Read + Seek>(snapshot: &mut Snapshot<F>, options: &'a ImportOptions, now: Timestamp) -> Result<Self> {
         let mut importer = Self {
             local_storage: options.local_storage.as_ref(),
+            nodes: options.nodes.as_ref(),
             decryptor: &options.decryptor,
             keys: cluster_keys(options, now)?,
             filter: ObjectFilter::new(Direction::Import, options.service_account_key.is_some()),
@@ -160,6 +168,7 @@ impl<'a> Importer<'a> {
             report: Report::default(),
             service_cidrs: Vec::new(),
             endangered_volumes: Vec::new(),
+            webhooks: Vec::new(),
             now,
         };
         for kv in snapshot.latest_keys()? {
@@ -173,6 +182,7 @@ impl<'a> Importer<'a> {
             report: self.report,
             service_cidrs: self.service_cidrs,
             endangered_volumes: self.endangered_volumes,
+            webhooks: self.webhooks,
         }
     }
 
@@ -196,6 +206,7 @@ impl<'a> Importer<'a> {
         if is_service {
             self.filter.add_service(&object);
         } else if is_volume {
+            self.local_storage.map(|storage| storage.check_present(&object)).transpose()?;
             self.relocate((group, plural), &mut object);
             let k3s_dir = self.local_storage.map(|storage| storage.k3s_dir.as_path());
             self.endangered_volumes.extend(describe_if_endangered(&object, k3s_dir));
@@ -226,6 +237,9 @@ impl<'a> Importer<'a> {
                 Ok(entries) => {
                     entries.into_iter().try_for_each(&mut *add_entry)?;
                     self.report.record_migrated(&resource);
+                    if resource.ends_with("webhookconfigurations.admissionregistration.k8s.io") {
+                        self.webhooks.push(format!("{}/{}", etcd_key.plural, etcd_key.object));
+                    }
                 }
                 Err(reason) => self.report.record_skipped(&resource, etcd_key.object, reason),
             }
@@ -246,7 +260,8 @@ impl<'a> Importer<'a> {
     /// Returns the store entries for an object, or the reason why it is skipped.
     fn convert(&self, kv: &EtcdKeyValue, etcd_key: EtcdKey<'_>) -> Result<Result<Vec<KeyValue>, &'static str>> {
         let EtcdKey { group, plural, object: name } = etcd_key;
-        if let Some(reason) = resource_skip_reason(group, plural) {
+        let is_kept_node = self.nodes.is_some() && (group, plural) == ("", "nodes");
+        if !is_kept_node && let Some(reason) = resource_skip_reason(group, plural) {
             return Ok(Err(reason));
         }
         let custom_format = self.custom_resources.get(&resource_name(group, plural));
@@ -259,7 +274,7 @@ impl<'a> Importer<'a> {
         if namespaced_name(&object) != name {
             bail!("the object's name does not match its key");
         }
-        if let Err(reason) = self.filter.prepare_or_skip(group, plural, &mut object) {
+        if let Err(reason) = self.prepare_or_skip(group, plural, &mut object) {
             return Ok(Err(reason));
         }
         self.relocate((group, plural), &mut object);
@@ -287,6 +302,14 @@ impl<'a> Importer<'a> {
             }
         }
         Ok(Ok(entries))
+    }
+
+    fn prepare_or_skip(&self, group: &str, plural: &str, object: &mut Value) -> Result<(), &'static str> {
+        match (self.nodes, group, plural) {
+            (Some(nodes), "", "nodes") => nodes.prepare(object),
+            (Some(_), "", "pods") if keep_on_node(object) => Ok(()),
+            _ => self.filter.prepare_or_skip(group, plural, object),
+        }
     }
 
     fn relocate(&self, kind: (&str, &str), object: &mut Value) {

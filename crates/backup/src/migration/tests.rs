@@ -226,7 +226,7 @@ async fn kubernetes_cluster_is_imported() {
         decryptor: Decryptor::read(&configuration).unwrap(),
         service_account_key: Some(old_keys.service_account.0[0].clone()),
         client_ca: Some(old_keys.client_ca.trusted_pem()),
-        local_storage: None,
+        ..ImportOptions::default()
     };
     let (data_dir, imported) = import_file(&file, &options);
     assert_eq!(imported.service_cidrs, ["10.96.0.0/12"]);

@@ -87,8 +87,11 @@ pub fn create_server_data<T>(data_dir: &Path, write_data: impl FnOnce(&Path) -> 
     Ok(output)
 }
 
-/// Fails if a data directory holds a cluster.
-fn check_no_cluster(server_dir: &Path, data_dir: &Path) -> Result<()> {
+/// Checks that a data directory holds no cluster in its subdirectory `server_dir`.
+///
+/// # Errors
+/// Fails if it does.
+pub fn check_no_cluster(server_dir: &Path, data_dir: &Path) -> Result<()> {
     for subdir in SERVER_SUBDIRS.map(|subdir| server_dir.join(subdir)) {
         if !is_empty(&subdir).with_context(|| format!("cannot read {}", subdir.display()))? {
             bail!(

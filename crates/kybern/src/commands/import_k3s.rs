@@ -3,6 +3,7 @@
 //! The command checks everything and prints its plan before it writes. The store and the volumes are prepared in
 //! temporary directories. The store is renamed last, so a server never finds objects whose volumes are missing.
 
+use super::check::check_beside_k3s;
 use super::config::{check_agent_settings, check_server_settings};
 use super::service::{RoleArgs, parse_role_args};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -10,13 +11,16 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::pki::write_private;
 use kybern_backup::migration::files::{TemporaryPath, create_private};
 use kybern_backup::migration::import::{ImportOutcome, import, write_server_data};
+use kybern_backup::migration::k3s::nodes::KeptNodes;
 use kybern_backup::migration::k3s::storage::{LocalStorage, UnfinishedCopy};
 use kybern_backup::migration::k3s::{ClusterSummary, K3sServer};
 use kybern_backup::migration::volumes::uninstall_warning;
 use kybern_backup::snapshot::directory;
-use kybern_backup::snapshot::restore::create_server_data;
+use kybern_backup::snapshot::restore::{check_no_cluster, create_server_data};
 use kybern_config::cli::ImportArgs;
 use kybern_config::k3s::{K3sSettings, Translation};
+use kybern_config::{AgentConfig, ServerConfig};
+use kybern_support::kubeconfig;
 use std::io::Write;
 use std::path::{Path, PathBuf, absolute};
 
@@ -49,9 +53,10 @@ pub(super) fn run(args: &ImportArgs) -> Result<()> {
     }
     let command = K3sImport { args, settings, server, k3s_dir, data_dir: absolute(&args.data_dir)? };
     if args.dry_run {
-        if let Err(error) = command.server.check_stopped() {
-            eprintln!("warning: {error:#}");
+        if command.server.check_stopped().is_err() {
+            eprintln!("note: k3s is still running; leave it running until this dry run succeeds");
         }
+        check_no_cluster(&command.data_dir.join("server"), &command.data_dir)?;
         let object_count = command.run_in(Path::new(DRY_RUN_SCRATCH_DIR))?;
         println!("\n{object_count} objects would be imported; nothing was changed");
         return Ok(());
@@ -63,6 +68,7 @@ pub(super) fn run(args: &ImportArgs) -> Result<()> {
     })?;
     println!("\nimported {object_count} objects into {}; k3s' files are unchanged", command.data_dir.display());
     println!("start the server with `systemctl enable --now kybern-server`");
+    println!("k3s' kubeconfig will not work; for kubectl, run `export KUBECONFIG={}`", kubeconfig::DEFAULT_PATH);
     Ok(())
 }
 
@@ -84,10 +90,19 @@ impl K3sImport<'_> {
 
         let mut translation = self.translate(&cluster, &node, &outcome);
         let (config, added_lines) = translation.merge_with(&self.args.config)?;
-        self.validate(&config, dir)?;
+        let (server, agent) = self.validate(&config, dir)?;
+        options.nodes = Some(KeptNodes { cluster_cidr: Some(server.cluster_cidr) });
+        let agent = agent.filter(|_| server.with_agent);
+        translation.notes.extend(check_beside_k3s(&server, agent.as_ref())?);
+        if agent.is_some_and(|agent| agent.kubelet_port.is_none()) {
+            translation
+                .notes
+                .push("the kubelet's port closes; if Prometheus scrapes it, set `kubelet-port: 10250`".into());
+        }
         let storage = options.local_storage.as_ref().filter(|storage| storage.is_copied);
         self.print_plan(&outcome, &added_lines, &translation.notes, storage)?;
         if self.args.dry_run {
+            storage.map(LocalStorage::check_target).transpose()?;
             return Ok(object_count);
         }
 
@@ -127,6 +142,16 @@ impl K3sImport<'_> {
         if self.settings.has_agent() && !cluster.nodes.iter().any(|name| name == node) {
             translation.notes.push(format!("k3s has no node {node}: set node-name to this machine's old name"));
         }
+        for other in cluster.nodes.iter().filter(|name| *name != node) {
+            translation.notes.push(format!("node {other} keeps its pods: join it under this name, or delete its Node"));
+        }
+        for webhook in &outcome.webhooks {
+            translation.notes.push(format!("{webhook} is down until the nodes with its pods have joined"));
+        }
+        if cluster.has_longhorn {
+            let note = "Longhorn needs the chart value csi.kubeletRootDir=/var/lib/kubelet; set it before you stop k3s";
+            translation.notes.push(note.into());
+        }
         for dir in ["server/manifests", "agent/pod-manifests", "agent/images"].map(|dir| self.k3s_dir.join(dir)) {
             if dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
                 translation.notes.push(format!("the files in {} are not copied", dir.display()));
@@ -136,14 +161,17 @@ impl K3sImport<'_> {
     }
 
     /// Checks that a server and its agent accept the new configuration file.
-    fn validate(&self, config: &str, scratch_dir: &Path) -> Result<()> {
+    fn validate(&self, config: &str, scratch_dir: &Path) -> Result<(ServerConfig, Option<AgentConfig>)> {
         let file = TemporaryPath::within(scratch_dir);
         create_private(file.path())?.write_all(config.as_bytes()).context("cannot write a temporary file")?;
         let path = file.path().to_string_lossy();
+        let (mut server, mut agent) = (None, None);
         for role in ["server", "agent"] {
             let result = match parse_role_args([role, "--config", &path])? {
-                RoleArgs::Server(args) => check_server_settings(*args).map(drop),
-                RoleArgs::Agent(args) if self.settings.has_agent() => check_agent_settings(*args).map(drop),
+                RoleArgs::Server(args) => check_server_settings(*args).map(|config| server = Some(config)),
+                RoleArgs::Agent(args) if self.settings.has_agent() => {
+                    check_agent_settings(*args).map(|config| agent = Some(config))
+                }
                 RoleArgs::Agent(_) => Ok(()),
             };
             result.map_err(|error| {
@@ -151,7 +179,7 @@ impl K3sImport<'_> {
                 anyhow!("{cause}; to override a setting of k3s, set its key in {}", self.args.config.display())
             })?;
         }
-        Ok(())
+        Ok((server.context("the server has no settings")?, agent))
     }
 
     fn print_plan(

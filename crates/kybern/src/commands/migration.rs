@@ -33,7 +33,7 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
         decryptor: decryptor.unwrap_or_default(),
         service_account_key: args.service_account_key.as_deref().map(read_text).transpose()?,
         client_ca: args.certificate_authority.as_deref().map(read_text).transpose()?,
-        local_storage: None,
+        ..ImportOptions::default()
     };
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
     // Put temporary files on the data directory's file system, which should have enough space. The data directory
@@ -52,6 +52,13 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     if !outcome.service_cidrs.is_empty() {
         let ranges = outcome.service_cidrs.join(",");
         println!("start this server and all agents with --service-cidr {ranges}, the range of the imported Services");
+    }
+    if !outcome.webhooks.is_empty() {
+        println!(
+            "\nwarning: these webhooks are down until their pods run again. Until then, they may block new nodes and \
+             pods, or let pods start without their changes. `kybern doctor` names those that block:\n  {}",
+            outcome.webhooks.join("\n  ")
+        );
     }
     if !outcome.endangered_volumes.is_empty() {
         println!("\n{}", uninstall_warning(&outcome.endangered_volumes));

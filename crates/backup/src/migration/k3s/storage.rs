@@ -54,6 +54,21 @@ impl LocalStorage {
         }
     }
 
+    /// Fails if a volume of this node has no directory, because its pods would start without their data.
+    pub(in crate::migration) fn check_present(&self, volume: &Value) -> Result<()> {
+        if matches!(text(volume, "status.phase"), "Released" | "Failed") || !self.is_on_this_node(volume) {
+            return Ok(());
+        }
+        for path in ["spec.local.path", "spec.hostPath.path"].map(|field| Path::new(text(volume, field))) {
+            ensure!(
+                !path.starts_with(&self.source) || path.exists(),
+                "the directory {path:?} of a volume is missing; mount its disk again (k3s-killall.sh may have \
+                 unmounted it), or create the directory if the data is no longer needed"
+            );
+        }
+        Ok(())
+    }
+
     fn is_on_this_node(&self, volume: &Value) -> bool {
         let Some(node) = &self.only_node else { return true };
         let selects_node = |rule: &Value| {
@@ -89,13 +104,28 @@ impl LocalStorage {
         Ok((blocks * 512).div_ceil(1 << 20))
     }
 
+    /// Checks that the volumes can be copied.
+    ///
+    /// # Errors
+    /// Fails if the target exists, or if the files do not fit.
+    pub fn check_target(&self) -> Result<()> {
+        let target = self.target.display();
+        ensure!(self.target.symlink_metadata().is_err(), "{target} has the volumes of an earlier import; move it away");
+        let disk = statvfs(self.target.ancestors().find(|dir| dir.is_dir()).unwrap_or(&self.target))?;
+        let (needed, free) = (self.size_mib()?, (disk.blocks_available() * disk.fragment_size()) >> 20);
+        ensure!(
+            needed < free,
+            "the volumes need {needed} MiB, but {target} has {free} MiB; free some space, or pass --leave-volumes"
+        );
+        Ok(())
+    }
+
     /// Copies the volumes to a temporary directory, which replaces that of an interrupted import.
     ///
     /// # Errors
     /// Fails if the target exists, or if the files do not fit or cannot be copied.
     pub fn copy(&self) -> Result<UnfinishedCopy> {
         let (source, target) = (self.source.display(), self.target.display());
-        ensure!(self.target.symlink_metadata().is_err(), "{target} has the volumes of an earlier import; move it away");
         let parent = self.target.parent().context("the volumes' directory has no parent")?;
         directory::create(parent)?;
         let lock = File::open(parent)?;
@@ -105,12 +135,7 @@ impl LocalStorage {
         if copy.staging.exists() {
             fs::remove_dir_all(&copy.staging).with_context(|| format!("cannot remove {}", copy.staging.display()))?;
         }
-        let disk = statvfs(parent)?;
-        let (needed, free) = (self.size_mib()?, (disk.blocks_available() * disk.fragment_size()) >> 20);
-        ensure!(
-            needed < free,
-            "the volumes need {needed} MiB, but {target} has {free} MiB; free some space, or pass --leave-volumes"
-        );
+        self.check_target()?;
         // cp keeps owners, ACLs, extended attributes, holes and links. It inherits the lock, since it can outlive us.
         let mut cp = Command::new("cp");
         cp.args(["-a", "--preserve=ownership", "--reflink=auto", "-T", "--"]).stdin(copy.parent.try_clone()?);

@@ -10,7 +10,7 @@ use super::service::{self, RoleArgs};
 use anyhow::{Result, bail};
 use kybern_api::dns::SERVICE_IP_INDEX;
 use kybern_config::cli::{AgentArgs, CheckArgs, ServerArgs};
-use kybern_config::{AgentConfig, Component};
+use kybern_config::{AgentConfig, Component, ServerConfig};
 use kybern_node_agent::cgroup::{self, Cgroups};
 use kybern_node_agent::node::preflight;
 use kybern_node_network::preflight::{PlannedMachine, find_blocked_traffic};
@@ -43,6 +43,30 @@ pub fn run(args: CheckArgs) -> Result<()> {
         0 => Ok(()),
         failed_count => bail!("{failed_count} checks failed"),
     }
+}
+
+/// Checks a machine on which k3s may still run. Returns warnings, including those about ports, because a program that
+/// uses one may be a pod that stops with k3s.
+///
+/// # Errors
+/// Fails if the agent could not run pods.
+pub(super) fn check_beside_k3s(server: &ServerConfig, agent: Option<&AgentConfig>) -> Result<Vec<String>> {
+    let (mut ports, mut findings) = (server_ports(server), vec![disk::check_server_space(&server.data_dir)]);
+    if let Some(agent) = agent {
+        for finding in [check_kernel(), check_runtime(agent.runtime_endpoint.as_deref())] {
+            if finding.outcome == Outcome::Failed {
+                bail!("this machine could not run pods: {}", finding.text);
+            }
+        }
+        ports.extend(node_ports(agent));
+        findings.push(check_modules(&kernel::unavailable_modules()));
+        findings.push(disk::check_node_space(&agent.data_dir, &agent.eviction_hard));
+    }
+    // Flannel's port belongs to the kernel, so it has no owner.
+    ports.retain(|port| ports::find_owner(port).is_some_and(|(name, _)| !name.starts_with("k3s")));
+    findings.extend(ports.iter().map(ports::check));
+    findings.retain(|finding| matches!(finding.outcome, Outcome::Warning | Outcome::Failed));
+    Ok(findings.iter().map(|finding| format!("{}: {}", finding.subject, finding.text)).collect())
 }
 
 /// The outcome of a check.
@@ -113,26 +137,12 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
         Ok(config) => config,
         Err(e) => return vec![Finding::new("settings", Outcome::Failed, crate::format_error(&e))],
     };
-    let port = |port, purpose, flag: &str| Port {
-        protocol: Protocol::Tcp,
-        address: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port),
-        purpose,
-        remedy: format!("stop that program, or choose another port with {flag}"),
-    };
     let api_port = (!config.is_witness).then_some(config.api_port);
     let description = format!("server {} at {}", config.name, config.address);
     let mut findings = vec![Finding::new("settings", Outcome::Passed, description)];
     findings.extend(warning_findings(&config.warnings));
-    findings.extend(api_port.map(|number| ports::check(&port(number, "the API", "--https-listen-port"))));
-    let metrics_port = config.kube_state_metrics_port;
-    findings.extend(metrics_port.map(|number| ports::check(&port(number, "metrics", "--kube-state-metrics-port"))));
-    findings.extend([
-        ports::check(&port(config.peer_port, "other servers", "--peer-port")),
-        disk::check_server_space(&config.data_dir),
-        disk::check_speed(&config.data_dir),
-    ]);
-    let etcd_port = config.etcd_listen.map(|address| port(address.port(), "the etcd API", "--etcd-listen"));
-    findings.extend(etcd_port.as_ref().map(ports::check));
+    findings.extend(server_ports(&config).iter().map(ports::check));
+    findings.extend([disk::check_server_space(&config.data_dir), disk::check_speed(&config.data_dir)]);
     let machine = PlannedMachine {
         ingress_ports: Vec::new(),
         address: config.address,
@@ -235,6 +245,23 @@ fn check_runtime(socket: Option<&Path>) -> Finding {
         Ok(runtime) => Finding::new("runtime", Outcome::Passed, runtime),
         Err(problem) => Finding::new("runtime", Outcome::Failed, problem),
     }
+}
+
+/// Returns the ports that a server listens on.
+fn server_ports(config: &ServerConfig) -> Vec<Port> {
+    let port = |port, purpose, flag: &str| Port {
+        protocol: Protocol::Tcp,
+        address: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port),
+        purpose,
+        remedy: format!("stop that program, or choose another port with {flag}"),
+    };
+    let ports = [
+        ((!config.is_witness).then_some(config.api_port), "the API", "--https-listen-port"),
+        (config.kube_state_metrics_port, "metrics", "--kube-state-metrics-port"),
+        (Some(config.peer_port), "other servers", "--peer-port"),
+        (config.etcd_listen.map(|address| address.port()), "the etcd API", "--etcd-listen"),
+    ];
+    ports.into_iter().filter_map(|(number, purpose, flag)| Some(port(number?, purpose, flag))).collect()
 }
 
 /// Returns the ports that an agent listens on.

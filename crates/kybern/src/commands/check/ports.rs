@@ -66,7 +66,7 @@ fn try_bind(port: &Port) -> nix::Result<()> {
 
 /// Returns the name and PID of the process that listens on a port, or `None` if the socket belongs to the kernel or to
 /// another container.
-fn find_owner(port: &Port) -> Option<(String, u32)> {
+pub(super) fn find_owner(port: &Port) -> Option<(String, u32)> {
     let tables = if port.protocol == Protocol::Tcp { ["tcp", "tcp6"] } else { ["udp", "udp6"] };
     let tables = tables.map(|name| std::fs::read_to_string(Path::new("/proc/self/net").join(name)).unwrap_or_default());
     let sockets: Vec<String> = tables.iter().flat_map(|table| find_listeners(table, port.address)).collect();
