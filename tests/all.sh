@@ -1,0 +1,100 @@
+#!/usr/bin/env bash
+# Runs the default tests and the long suites, and prints one table. Continues after a suite fails.
+#   tests/run.sh --all [--list] [--restart] [SUITE...]
+# A suite that has passed with the same files and profile is not run again, unless --restart is given.
+set -euo pipefail
+export KYBERN_DEV_ISOLATED=1 KYBERN_PROFILE=${KYBERN_PROFILE:-dev}
+here=$(cd "$(dirname "$0")" && pwd)
+. "$here/../deploy/env.sh"
+cd "$here/.."
+unset KYBERN_ALLOW_SKIPS SKIP_E2E KUBECONFIG
+kybern=$program_dir/kybern packages=$KYBERN_CACHE/all-packages
+
+# Calls a function for each suite, with its name and its command: FUNCTION
+for_each_suite() {
+  "$1" default tests/run.sh
+  "$1" quick-start tests/docs/quick-start.sh
+  "$1" acme tests/acme/run.sh
+  "$1" dev-changes tests/e2e/dev/changes.sh
+  "$1" dev-machines tests/e2e/dev/machines.sh
+  "$1" dev-laptop tests/e2e/dev/laptop.sh
+  "$1" dev-container test_container
+  "$1" wireguard tests/e2e/network/wireguard.sh --faults
+  "$1" runtimes tests/ecosystem/runtimes.sh
+  "$1" addons tests/ecosystem/addons.sh
+  "$1" compare compare_with_kubernetes
+  "$1" compatibility tests/compatibility/compatibility.sh a2d14765
+  "$1" upgrade tests/compatibility/upgrade.sh a2d14765
+  "$1" upgrade-oldest tests/compatibility/upgrade.sh
+  "$1" packages test_packages
+  "$1" compose tests/packaging/compose.sh
+  local soak
+  for soak in updown workloads addresses rules offline; do "$1" "soak-$soak" cargo xtask soak "$soak"; done
+  for soak in store simulation chaos; do "$1" "soak-$soak" cargo xtask soak "$soak" --minutes 2; done
+}
+
+build_packages() { rm -rf "$packages" && cargo xtask package "$@" --binary "$kybern" --out "$packages"; }
+test_container() { build_packages image && tests/e2e/dev/container.sh "$packages"/kybern-*-image-*.tar; }
+test_packages() { build_packages deb archive && tests/packaging/package.sh "$packages"; }
+
+# KUBE_APISERVER names a program to use instead of the download.
+compare_with_kubernetes() {
+  local etcd version=v1.34.3
+  local program=${KUBE_APISERVER:-$KYBERN_CACHE/kubernetes-$version/kube-apiserver}
+  [ -n "${KUBE_APISERVER:-}" ] ||
+    download_program "https://dl.k8s.io/release/$version/bin/linux/$(architecture)/kube-apiserver" "$program"
+  etcd=$(debian_files trixie etcd-3.5 etcd-server)/usr/bin/etcd &&
+    cargo xtask compare --kube-apiserver "$program" --etcd "$etcd" --program "$kybern"
+}
+
+print_name() { echo "$1"; }
+
+run_suite() { # NAME COMMAND...
+  local start=$SECONDS result=passed
+  [[ " ${selected[*]} " == *" $1 "* ]] || return 0
+  if grep -qs '^passed' "$state/$1"; then return; fi
+  say "$1 (log: $state/$1.log)"
+  rm -f "$state/$1"
+  ("${@:2}") </dev/null >"$state/$1.log" 2>&1 || { result=FAILED && tail -n 20 "$state/$1.log"; }
+  echo "$result $((SECONDS - start))" >"$state/$1"
+}
+
+# Prints the table, and fails unless all selected suites have passed.
+report() {
+  local name result seconds status=0
+  printf '\n%-18s %-8s %7s\n' SUITE RESULT SECONDS
+  for name in "${selected[@]}"; do
+    read -r result seconds 2>/dev/null <"$state/$name" || result='not run' seconds=-
+    printf '%-18s %-8s %7s\n' "$name" "$result" "$seconds"
+    [ "$result" = passed ] || status=1
+  done
+  [ $status = 0 ] || die "not all suites have passed; see the logs in $state, and run this again to continue"
+}
+
+selected=() restart=
+mapfile -t names < <(for_each_suite print_name)
+for argument; do
+  case $argument in
+    --list) printf '%s\n' "${names[@]}" && exit ;;
+    --restart) restart=1 ;;
+    *)
+      [[ " ${names[*]} " == *" $argument "* ]] || die "there is no suite $argument; --list prints their names"
+      selected+=("$argument")
+      ;;
+  esac
+done
+[ ${#selected[@]} -gt 0 ] || selected=("${names[@]}")
+require_root "run containers"
+deploy/setup.sh
+. tests/support/prerequisites.sh
+provide_test_programs
+. tests/e2e/tools.sh
+
+checksum=$(find . \( -name .git -o -name target -o -name __pycache__ \) -prune -o -type f -exec sha256sum {} + |
+  sort | sha256sum)
+state=$KYBERN_CACHE/all/$profile-${checksum:0:12}
+mkdir -p "$state"
+[ -z "$restart" ] || rm -f "${selected[@]/#/$state/}"
+trap report EXIT
+trap 'exit 130' INT TERM
+for_each_suite run_suite
