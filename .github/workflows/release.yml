@@ -27,15 +27,9 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - run: git config --system --add safe.directory "$PWD"
       - name: Build the packages
-        shell: bash
-        run: |
-          git config --system --add safe.directory "$PWD"
-          deploy/setup.sh
-          . deploy/env.sh
-          cargo fetch --locked
-          cargo xtask package --arch "$(architecture)" --out packages
-          rm packages/SHA256SUMS
+        run: deploy/release.sh build packages
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
@@ -56,33 +50,11 @@ jobs:
         with:
           path: packages
           merge-multiple: true
-      - name: Check that the tag, the packages and the changelog have one version
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          ls "packages/kybern_${version}"_{amd64,arm64}.deb
-          awk -v version="$version" '/^## / { is_shown = $2 == version; next } is_shown' CHANGELOG.md >notes.md
-          grep -q . notes.md
       - name: Sign
         env:
           RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
-        run: |
-          trap 'rm -f "$RUNNER_TEMP/key"' EXIT
-          (umask 077 && printenv RELEASE_KEY >"$RUNNER_TEMP/key")
-          deploy/sign-release.sh packages "$RUNNER_TEMP/key"
-      - name: Publish the image
-        env:
-          TOKEN: ${{ github.token }}
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
-          printenv TOKEN | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-          for architecture in amd64 arm64; do
-            docker load --input "packages/kybern-$version-image-$architecture.tar"
-            docker tag "kybern:$version" "$image-$architecture"
-            docker push "$image-$architecture"
-          done
-          docker buildx imagetools create --tag "$image" "$image"-{amd64,arm64}
-      - name: Publish the release
+        run: deploy/release.sh sign packages "$GITHUB_REF_NAME"
+      - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md packages/*
+        run: deploy/release.sh publish packages "$GITHUB_REF_NAME"

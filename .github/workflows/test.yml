@@ -15,5 +15,5 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/set-up
-      - name: Run all tests
+      - name: Run the tests
         run: sudo -H .ci/run
