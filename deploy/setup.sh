@@ -13,7 +13,7 @@ if ! mkdir -p "$KYBERN_CACHE" 2>/dev/null || [ ! -w "$KYBERN_CACHE" ]; then
 fi
 if [ -d "$program_dir/deps" ]; then require_space 1000; else require_space 6000; fi
 
-packages=(ca-certificates=/etc/ssl/certs/ca-certificates.crt curl=curl git=git python3=python3 g++=g++ make=make
+packages=(ca-certificates=/etc/ssl/certs/ca-certificates.crt curl=curl git=git python3=python3 'g++=g++' make=make
   openssl=openssl 'libclang-dev=/usr/lib/llvm-*/lib/libclang.so')
 if is_root; then
   packages+=(nftables=nft iptables=iptables iproute2=ip kmod=modprobe procps=ps containerd=containerd runc=runc)

@@ -22,7 +22,8 @@ for_each_suite() {
   "$1" wireguard tests/e2e/network/wireguard.sh --faults
   "$1" runtimes tests/ecosystem/runtimes.sh
   "$1" addons tests/ecosystem/addons.sh
-  "$1" compare compare_with_kubernetes
+  "$1" compare compare_api_server
+  "$1" compare-kubelet compare_kubelet
   "$1" compatibility tests/compatibility/compatibility.sh a2d14765
   "$1" upgrade tests/compatibility/upgrade.sh a2d14765
   "$1" upgrade-oldest tests/compatibility/upgrade.sh
@@ -37,14 +38,24 @@ build_packages() { rm -rf "$packages" && cargo xtask package "$@" --binary "$kyb
 test_container() { build_packages image && tests/e2e/dev/container.sh "$packages"/kybern-*-image-*.tar; }
 test_packages() { build_packages deb archive && tests/packaging/package.sh "$packages"; }
 
-# KUBE_APISERVER names a program to use instead of the download.
-compare_with_kubernetes() {
-  local etcd version=v1.34.3
-  local program=${KUBE_APISERVER:-$KYBERN_CACHE/kubernetes-$version/kube-apiserver}
-  [ -n "${KUBE_APISERVER:-}" ] ||
-    download_program "https://dl.k8s.io/release/$version/bin/linux/$(architecture)/kube-apiserver" "$program"
-  etcd=$(debian_files trixie etcd-3.5 etcd-server)/usr/bin/etcd &&
-    cargo xtask compare --kube-apiserver "$program" --etcd "$etcd" --program "$kybern"
+# Prints the path of a program of Kubernetes: from the directory in KUBERNETES_PROGRAMS, or else downloaded: NAME
+kubernetes_program() {
+  local version=v1.34.3
+  local file=${KUBERNETES_PROGRAMS:-$KYBERN_CACHE/kubernetes-$version}/$1
+  download_program "https://dl.k8s.io/release/$version/bin/linux/$(architecture)/$1" "$file" && echo "$file"
+}
+
+compare_api_server() {
+  local etcd reference
+  reference=$(kubernetes_program kube-apiserver) && etcd=$(debian_files trixie etcd-3.5 etcd-server)/usr/bin/etcd &&
+    cargo xtask compare --kube-apiserver "$reference" --etcd "$etcd" --program "$kybern"
+}
+
+# The environment of the Python client has PyYAML.
+compare_kubelet() {
+  local reference
+  reference=$(kubernetes_program kubelet) &&
+    "$KYBERN_PYTHON" tests/compatibility/compare-kubelet.py --kybern "$kybern" --kubelet "$reference"
 }
 
 print_name() { echo "$1"; }

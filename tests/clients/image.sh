@@ -26,7 +26,7 @@ if [ ! -f "$python" ] || [ "$python" -ot "$requirements" ] || [ "$python" -ot "$
   packages=(python3.11-minimal libpython3.11-minimal libpython3.11-stdlib libc6 libgcc-s1 libssl3 libexpat1 zlib1g
     libffi8 libbz2-1.0 liblzma5 libuuid1)
   unpack_debian_packages bookworm "$root" "${packages[@]}"
-  rm -rf "$root/usr/share" "$root"/usr/lib/*/gconv
+  rm -rf "${root:?}/usr/share" "$root"/usr/lib/*/gconv
   python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --retries 1 --no-compile \
     --only-binary :all: --implementation cp --python-version 3.11 --platform "manylinux2014_$(uname -m)" \
     --platform "manylinux_2_28_$(uname -m)" --target "$root/usr/lib/python3/dist-packages" \
