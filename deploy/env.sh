@@ -46,7 +46,7 @@ architecture() {
 install_packages() {
   command -v apt-get >/dev/null || die "install these with this machine's package manager, then run this again: $*"
   is_root || die "root is needed to install packages; run this $(as_root): apt-get update && apt-get install $*"
-  say "installing $*"
+  say "installing ${*:-the packages of an interrupted run}"
   (
     # Keep the packages from starting their services, because nodes run their own containerd.
     policy=/usr/sbin/policy-rc.d

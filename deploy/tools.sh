@@ -14,7 +14,10 @@ install_missing_packages() {
       *) command -v "${pair#*=}" ;;
     esac >/dev/null || missing+=("${pair%%=*}")
   done
-  [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
+  # An installation that was killed leaves this file, and its packages may be only unpacked.
+  if [ ${#missing[@]} != 0 ] || { is_root && grep -qs '# Kybern' /usr/sbin/policy-rc.d; }; then
+    install_packages "${missing[@]}"
+  fi
 }
 
 # Puts a program on the PATH that env.sh sets: FILE [NAME]

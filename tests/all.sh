@@ -22,6 +22,7 @@ for_each_suite() {
   "$1" wireguard tests/e2e/network/wireguard.sh --faults
   "$1" runtimes tests/ecosystem/runtimes.sh
   "$1" addons tests/ecosystem/addons.sh
+  "$1" patroni env KYBERN="$kybern" tests/ecosystem/patroni.sh
   "$1" compare compare_api_server
   "$1" compare-kubelet compare_kubelet
   "$1" compatibility tests/compatibility/compatibility.sh a2d14765

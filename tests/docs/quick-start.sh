@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs deploy/up.sh, and then the commands that it prints, in a shell without the scripts' variables.
 set -euo pipefail
-export KYBERN_DEV_ISOLATED=1 KYBERN_NAME=${KYBERN_NAME:-quick-start}
+export KYBERN_DEV_ISOLATED=1 KYBERN_NAME=${KYBERN_NAME:-quick}
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."

@@ -29,7 +29,7 @@ install_test_tools() (
 )
 
 phase deploy/setup.sh --no-build
-KYBERN_NAME=fresh-scripts phase tests/docs/quick-start.sh
+KYBERN_NAME=fresh phase tests/docs/quick-start.sh
 if [ -n "${KYBERN:-}" ]; then
   phase install_test_tools
   phase tests/lint/run.sh

@@ -80,6 +80,7 @@ pub(in crate::migration) fn keep_on_node(pod: &mut Value) -> bool {
     let is_kept = list(pod, "metadata.ownerReferences").iter().any(|owner| owner["controller"] == true)
         && !kybern_api::static_pods::is_mirror_pod(pod)
         && pod["metadata"]["labels"]["svccontroller.k3s.cattle.io/svcname"].is_null()
+        && text(pod, "spec.restartPolicy") != "Never"
         && !text(pod, "spec.nodeName").is_empty()
         && text(pod, "metadata.deletionTimestamp").is_empty()
         && !matches!(text(pod, "status.phase"), "Succeeded" | "Failed");

@@ -111,6 +111,10 @@ impl LocalStorage {
     pub fn check_target(&self) -> Result<()> {
         let target = self.target.display();
         ensure!(self.target.symlink_metadata().is_err(), "{target} has the volumes of an earlier import; move it away");
+        // The free space is unknown until the copy of an interrupted import has been removed.
+        if self.target.with_file_name(STAGING_DIR).exists() {
+            return Ok(());
+        }
         let disk = statvfs(self.target.ancestors().find(|dir| dir.is_dir()).unwrap_or(&self.target))?;
         let (needed, free) = (self.size_mib()?, (disk.blocks_available() * disk.fragment_size()) >> 20);
         ensure!(
