@@ -15,6 +15,7 @@ for_each_suite() {
   "$1" default tests/run.sh
   "$1" quick-start tests/docs/quick-start.sh
   "$1" acme tests/acme/run.sh
+  "$1" acme-dns tests/acme/dns.sh
   "$1" dev-changes tests/e2e/dev/changes.sh
   "$1" dev-machines tests/e2e/dev/machines.sh
   "$1" dev-laptop tests/e2e/dev/laptop.sh
