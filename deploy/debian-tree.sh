@@ -30,6 +30,7 @@ mirror=$(debian_mirror)
 say "creating a minimal Debian tree ($suite)"
 debootstrap --variant=minbase "$suite" "$tree" "$mirror" >"$tree.log" 2>&1 || { tail -n 5 "$tree.log"; die "debootstrap failed"; }
 rm -f "$tree.log"
+rm -f "$tree/etc/apt/sources.list"
 cp -rL /etc/apt/. "$tree/etc/apt/"
 host_suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
 for file in "$tree"/etc/apt/sources.list "$tree"/etc/apt/sources.list.d/*; do
