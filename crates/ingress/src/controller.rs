@@ -57,6 +57,8 @@ pub struct Ingress {
     pub node: String,
     /// The addresses on which the proxy listens.
     pub config: Config,
+    /// The origin of the listening sockets.
+    pub sockets: crate::Sockets,
     /// The API clients and informers.
     pub sources: Sources,
     /// The cryptography provider for TLS.
@@ -110,6 +112,7 @@ impl Ingress {
             ports: OpenPorts::new(PortServer {
                 proxy: proxy.clone(),
                 tls,
+                sockets: self.sockets,
                 node: self.node.clone(),
                 writer: Writer::new(self.sources.node_client, "ingress-proxy", 0),
             }),

@@ -7,7 +7,7 @@ use crate::http1::{Http1Pool, UpstreamBody};
 use crate::http2::Http2Pool;
 use crate::proxy::{ErrorResponse, ResponseBody, streamed_body};
 use crate::target::Target;
-use crate::{headers, session};
+use crate::{headers, session, tunnel};
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
@@ -45,6 +45,8 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) method: &'a Method,
     /// The headers for the backend, including `Host`.
     pub(crate) headers: &'a HeaderMap,
+    /// The extensions of the client's request, in which hyper keeps the spelling of header names.
+    pub(crate) extensions: Option<&'a http::Extensions>,
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
     pub(crate) is_client_tls: bool,
@@ -131,8 +133,7 @@ impl Upstream {
             .map_err(|e| AttemptError::fatal(ErrorResponse::unsendable(&e)))?;
         let response_future = pin!(async {
             let result = if protocol.is_http2() {
-                let result = self.http2.send(dialer, request).await;
-                result.map(|response| response.map(UpstreamBody::from))
+                self.http2.send(dialer, request).await
             } else {
                 self.http1.send(dialer, request).await
             };
@@ -168,8 +169,7 @@ impl Upstream {
         let backend = hyper::upgrade::on(&mut response);
         let tunnel = async move {
             let (client, backend) = tokio::try_join!(client, backend)?;
-            let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-            tokio::io::copy_bidirectional(&mut client, &mut backend).await.map_err(Into::into)
+            tunnel::copy_until_idle(TokioIo::new(client), TokioIo::new(backend)).await.map_err(Into::into)
         };
         let cancel = self.cancel.clone();
         self.tunnels.spawn(async move {
@@ -207,6 +207,7 @@ impl UpstreamRequest<'_> {
             request.headers_mut().remove(HOST);
             return Ok(request);
         }
+        *request.extensions_mut() = self.extensions.cloned().unwrap_or_default();
         // A new request's URI is `/`. An empty path also reads as `/`, but would be sent empty.
         if self.path.as_str() != "/" {
             *request.uri_mut() = Uri::from(self.path.clone());

@@ -6,13 +6,16 @@
 
 use crate::backend_tls::{Dialer, PoolKey};
 use crate::body::SharedBody;
+use crate::early_response::DelayedErrors;
 use crate::forward::SendError;
+use crate::http_server::MAX_HEADERS;
+use crate::http2::StreamToken;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -28,7 +31,9 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 /// Time after which an idle connection is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of a response's headers. It also limits the buffer for a client that does not read.
+pub(crate) const MAX_RESPONSE_HEADER_BYTES: usize = 128 << 10;
 /// Interval at which expired and closed connections are removed from the pool.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of idle connections per endpoint. It is the default of ingress-nginx.
@@ -83,7 +88,7 @@ impl Http1Pool {
         let is_polled_by_body = !connection.is_idle() && request_body.is_end_stream();
         let pooled = PooledConnection { pool: self.clone(), key, connection: Some(connection) };
         let pooled = is_polled_by_body.then_some(pooled);
-        Ok(response.map(|body| UpstreamBody { body, pooled, deadline: None }))
+        Ok(response.map(|body| UpstreamBody { body, pooled, _stream: None, deadline: None }))
     }
 
     async fn connect(dialer: Dialer<'_>) -> Result<Connection, SendError> {
@@ -167,7 +172,12 @@ struct Connection {
 
 impl Connection {
     async fn new(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Self, SendError> {
-        let (sender, io) = handshake(TokioIo::new(stream)).await.map_err(SendError::Handshake)?;
+        let mut builder = Builder::new();
+        builder.max_headers(MAX_HEADERS).max_buf_size(MAX_RESPONSE_HEADER_BYTES);
+        // The web servers of some devices know header names in only one spelling.
+        builder.preserve_header_case(true).title_case_headers(true);
+        let (sender, io) =
+            builder.handshake(TokioIo::new(DelayedErrors::new(stream))).await.map_err(SendError::Handshake)?;
         let io: IoFuture = Box::pin(io.with_upgrades());
         let relay = Arc::new(WakeRelay(Mutex::new(WakeState::Woken)));
         Ok(Self { sender, io: Some(io), waker: Waker::from(relay.clone()), relay })
@@ -293,13 +303,15 @@ pub(crate) struct UpstreamBody {
     body: Incoming,
     /// The connection, if it must be polled for the body to arrive.
     pooled: Option<PooledConnection>,
+    _stream: Option<StreamToken>,
     /// Ends the body with an error.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl From<Incoming> for UpstreamBody {
-    fn from(body: Incoming) -> Self {
-        Self { body, pooled: None, deadline: None }
+impl UpstreamBody {
+    /// Returns the body of an HTTP/2 response.
+    pub(crate) fn of_stream(body: Incoming, stream: StreamToken) -> Self {
+        Self { body, pooled: None, _stream: Some(stream), deadline: None }
     }
 }
 
@@ -308,7 +320,7 @@ impl Body for UpstreamBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Self { body, pooled, deadline } = self.get_mut();
+        let Self { body, pooled, deadline, .. } = self.get_mut();
         if deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Some(Err("the route's timeout has passed".into())));
         }

@@ -1,13 +1,14 @@
 //! Keeps the sockets open that the routing table needs. A port that is in use is never taken; the proxy waits for it.
 
-use crate::listeners::{Listener, PortRole, bind_socket};
+use crate::listeners::{Listener, PortRole};
 use crate::proxy::Proxy;
+use crate::sockets::Sockets;
 use crate::udp;
 use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::json;
 use rustls::ServerConfig;
-use socket2::Type;
+use socket2::{Socket, Type};
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ const ATTEMPTS_PER_EVENT: u32 = 360;
 pub(crate) struct PortServer {
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) tls: Arc<ServerConfig>,
+    pub(crate) sockets: Sockets,
     pub(crate) node: String,
     /// Writes events with the node's identity.
     pub(crate) writer: Writer,
@@ -38,20 +40,29 @@ pub(crate) struct OpenPorts {
     /// Dropping a guard closes the socket.
     open: HashMap<(SocketAddr, PortRole), DropGuard>,
     tasks: JoinSet<()>,
+    /// Present until the first sockets are requested.
+    ready: Option<CancellationToken>,
 }
 
 impl OpenPorts {
     pub(crate) fn new(server: PortServer) -> Self {
-        Self { server: Arc::new(server), open: HashMap::new(), tasks: JoinSet::new() }
+        Self {
+            ready: Some(server.sockets.ready.clone()),
+            server: Arc::new(server),
+            open: HashMap::new(),
+            tasks: JoinSet::new(),
+        }
     }
 
-    /// Opens these sockets, and closes all others.
+    /// Opens these sockets, and closes all others. The first call takes them over from the previous process, so the
+    /// routes must be complete by then.
     pub(crate) fn set(&mut self, wanted: HashSet<(SocketAddr, PortRole)>) {
+        let opening = self.ready.take().map(|ready| Arc::new(ready.drop_guard()));
         self.open.retain(|socket, _| wanted.contains(socket));
         for (address, role) in wanted {
             self.open.entry((address, role)).or_insert_with(|| {
                 let cancel = CancellationToken::new();
-                self.tasks.spawn(self.server.clone().listen(address, role, cancel.clone()));
+                self.tasks.spawn(self.server.clone().listen(address, role, opening.clone(), cancel.clone()));
                 cancel.drop_guard()
             });
         }
@@ -76,11 +87,21 @@ async fn join_tasks(tasks: &mut JoinSet<()>) {
 }
 
 impl PortServer {
-    async fn listen(self: Arc<Self>, address: SocketAddr, role: PortRole, cancel: CancellationToken) {
+    /// Serves a port. `opening` is dropped after the first attempt to open it.
+    async fn listen(
+        self: Arc<Self>,
+        address: SocketAddr,
+        role: PortRole,
+        mut opening: Option<Arc<DropGuard>>,
+        cancel: CancellationToken,
+    ) {
         let (mut delay, mut attempts) = (MIN_BIND_DELAY, 0_u32);
-        while !cancel.is_cancelled()
-            && let Err(error) = self.serve(address, role, &cancel).await
-        {
+        let socket_type = if role == PortRole::GatewayUdp { Type::DGRAM } else { Type::STREAM };
+        loop {
+            let open = self.sockets.handover.run_until_cancelled((self.sockets.open)(address, socket_type));
+            let Some(Some(socket)) = cancel.run_until_cancelled(open).await else { return };
+            drop(opening.take());
+            let Err(error) = self.serve(socket, address, role, &cancel).await else { return };
             if delay == MAX_BIND_DELAY {
                 tracing::error!("cannot serve Ingresses or Gateways: cannot listen on {address}: {error}; retrying");
                 if attempts.is_multiple_of(ATTEMPTS_PER_EVENT) {
@@ -93,12 +114,19 @@ impl PortServer {
         }
     }
 
-    async fn serve(&self, address: SocketAddr, role: PortRole, cancel: &CancellationToken) -> io::Result<()> {
+    async fn serve(
+        &self,
+        socket: io::Result<Arc<Socket>>,
+        address: SocketAddr,
+        role: PortRole,
+        cancel: &CancellationToken,
+    ) -> io::Result<()> {
+        let (socket, _in_use) = (socket?, self.sockets.in_use.token());
         if role == PortRole::GatewayUdp {
-            let socket = UdpSocket::from_std(bind_socket(address, Type::DGRAM)?.into())?;
-            cancel.run_until_cancelled(udp::serve(socket, address, self.proxy.clone())).await;
+            let receiver = UdpSocket::from_std(socket.try_clone()?.into())?;
+            cancel.run_until_cancelled(udp::serve(receiver, address, self.proxy.clone(), &self.sockets.handover)).await;
         } else {
-            let listener = Listener::bind(address, role)?;
+            let listener = Listener::new(socket, role, self.sockets.clone())?;
             tracing::info!(%address, "the Ingress proxy is listening");
             listener.serve(self.proxy.clone(), self.tls.clone(), cancel.clone()).await;
         }

@@ -218,6 +218,7 @@ impl Proxy {
             upgrade: protocol.and_then(|_| request.head.extensions.remove()),
             method: &request.head.method,
             headers: &request.head.headers,
+            extensions: Some(&request.head.extensions),
             path,
             body,
             is_client_tls: request.client.connection.tls,

@@ -107,7 +107,8 @@ impl Activity {
     }
 }
 
-async fn copy_until_idle(
+/// Copies in both directions until both sides have finished, or the tunnel is idle.
+pub(crate) async fn copy_until_idle(
     client: impl AsyncRead + AsyncWrite + Unpin,
     backend: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {

@@ -12,10 +12,13 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 /// Maximum number of flows on a socket. A new one replaces the one that has been quiet for the longest time.
 const MAX_FLOWS: usize = 2048;
 const FLOW_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which replies are still forwarded after a handover.
+const LAST_REPLY_TIME: Duration = Duration::from_secs(2);
 const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 /// Limits on the datagrams that wait to be sent: their number in a flow, and their size on a socket.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
@@ -25,12 +28,12 @@ const MAX_QUEUED_BYTES: usize = 4 << 20;
 type Datagram = (Vec<u8>, OwnedSemaphorePermit);
 
 /// Serves a socket that is bound to `local`. The flows end when the future is dropped.
-pub(crate) async fn serve(socket: UdpSocket, local: SocketAddr, proxy: Arc<Proxy>) {
+pub(crate) async fn serve(socket: UdpSocket, local: SocketAddr, proxy: Arc<Proxy>, handover: &CancellationToken) {
     let (socket, queued_bytes) = (Arc::new(socket), Arc::new(Semaphore::new(MAX_QUEUED_BYTES)));
     let mut flows = HashMap::<SocketAddr, (Sender<Datagram>, Instant)>::new();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
-    loop {
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+    while let Some(received) = handover.run_until_cancelled(socket.recv_from(&mut buffer)).await {
+        let Ok((length, client)) = received else { continue };
         let Ok(permit) = queued_bytes.clone().try_acquire_many_owned(length as u32) else { continue };
         let sender =
             flows.remove(&client).map(|(sender, _)| sender).filter(|sender| !sender.is_closed()).unwrap_or_else(|| {
@@ -48,6 +51,7 @@ pub(crate) async fn serve(socket: UdpSocket, local: SocketAddr, proxy: Arc<Proxy
         _ = sender.try_send((buffer[..length].to_vec(), permit));
         flows.insert(client, (sender, Instant::now()));
     }
+    sleep(LAST_REPLY_TIME).await;
 }
 
 struct Flow {

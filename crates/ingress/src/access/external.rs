@@ -46,6 +46,7 @@ pub(super) async fn authenticate(
         body: SharedBody::from(Bytes::new()),
         is_client_tls: false,
         upgrade: None,
+        extensions: None,
     };
     let response = upstream.send(upstream_request).await.map_err(|_| FAILED)?;
     let copy = |name: HeaderName, to: &mut HeaderMap| {

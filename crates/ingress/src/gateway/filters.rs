@@ -142,6 +142,7 @@ pub(crate) fn start_mirrors(
                 body: bytes.into(),
                 is_client_tls: false,
                 upgrade: None,
+                extensions: None,
             };
             if let Ok(mut response) = upstream.send(request).await {
                 while let Some(Ok(_)) = response.frame().await {}

@@ -6,18 +6,18 @@ use kybern_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-const GET: &str = "GET / HTTP/1.1\r\nhost: a.example.com\r\n\r\n";
-const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+pub const GET: &str = "GET / HTTP/1.1\r\nhost: a.example.com\r\n\r\n";
+pub const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 const CHUNKED_OK: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n";
 
 /// Starts a proxy, and returns it with the socket of its only endpoint.
-async fn start() -> (TestProxy, TcpListener) {
+pub async fn start() -> (TestProxy, TcpListener) {
     let backend = TcpListener::bind(LOOPBACK).await.unwrap();
     let endpoints = [backend.local_addr().unwrap()];
     (TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await, backend)
 }
 
-async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+pub async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
         text.push(char::from(stream.read_u8().await.unwrap()));
@@ -25,19 +25,19 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     text
 }
 
-async fn write(stream: &mut TcpStream, text: &str) {
+pub async fn write(stream: &mut TcpStream, text: &str) {
     stream.write_all(text.as_bytes()).await.unwrap();
 }
 
 /// Reads a request's headers, writes a response, and returns the headers.
-async fn respond(stream: &mut TcpStream, response: &str) -> String {
+pub async fn respond(stream: &mut TcpStream, response: &str) -> String {
     let head = read_until(stream, "\r\n\r\n").await;
     write(stream, response).await;
     head
 }
 
 /// Sends a request through the proxy on a new connection, and returns the client's and the backend's stream.
-async fn open(proxy: &TestProxy, backend: &TcpListener, request: &str) -> (TcpStream, TcpStream) {
+pub async fn open(proxy: &TestProxy, backend: &TcpListener, request: &str) -> (TcpStream, TcpStream) {
     let mut client = TcpStream::connect(proxy.http).await.unwrap();
     write(&mut client, request).await;
     (client, backend.accept().await.unwrap().0)
@@ -113,7 +113,7 @@ async fn the_chunked_body_of_a_get_is_forwarded() {
     let (proxy, backend) = start().await;
     let request = "GET / HTTP/1.1\r\nhost: a.example.com\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
     let (_client, mut upstream) = open(&proxy, &backend, request).await;
-    assert!(read_until(&mut upstream, "\r\n\r\n").await.contains("transfer-encoding: chunked"));
+    assert!(read_until(&mut upstream, "\r\n\r\n").await.to_lowercase().contains("transfer-encoding: chunked"));
     assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, "2\r\nhi\r\n0\r\n\r\n");
 }
 

@@ -49,6 +49,7 @@ pub fn start_proxy(
             services: watch_all("services"),
             slices: watch_all("endpointslices"),
         },
+        sockets: Default::default(),
         provider: provider(),
         metrics: Arc::default(),
         endpoint_filter,

@@ -1,8 +1,10 @@
 //! Tests of the proxy: its routing table, its listeners, and how it reacts to changes in the cluster.
 
+mod clients;
 mod connections;
 mod controller;
 mod proxy;
 mod routes;
 mod scenario;
+mod streams;
 mod support;

@@ -1,0 +1,60 @@
+//! The origin of the proxy's listening sockets, and their handover to the next process.
+
+use socket2::{Domain, Socket, Type};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+const LISTEN_BACKLOG: i32 = 1024;
+
+/// The result of [`Sockets::open`]. The proxy keeps the `Arc` for as long as it serves the socket.
+pub type PendingSocket = Pin<Box<dyn Future<Output = io::Result<Arc<Socket>>> + Send>>;
+
+/// Connects the proxy's ports with the process that runs it. By default, the proxy binds them itself.
+#[derive(Clone)]
+pub struct Sockets {
+    /// Returns a socket like [`bind_socket`].
+    pub open: Arc<dyn Fn(SocketAddr, Type) -> PendingSocket + Send + Sync>,
+    /// Maximum number of connections and HTTP/2 requests on one socket.
+    pub max_connections: usize,
+    /// Cancelled by the proxy once it has its routes, and has tried to open their ports.
+    pub ready: CancellationToken,
+    /// Makes the proxy release its sockets, and end each connection as soon as no client can notice it.
+    pub handover: CancellationToken,
+    /// Tracks the open sockets and connections.
+    pub in_use: TaskTracker,
+}
+
+impl Default for Sockets {
+    fn default() -> Self {
+        Self {
+            open: Arc::new(|address, kind| Box::pin(async move { bind_socket(address, kind).map(Arc::new) })),
+            max_connections: 8192,
+            ready: CancellationToken::new(),
+            handover: CancellationToken::new(),
+            in_use: TaskTracker::new(),
+        }
+    }
+}
+
+/// Opens a port, even if the node does not have the address. A pool's address can move here at any time.
+///
+/// # Errors
+/// If the port is in use.
+pub fn bind_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), socket_type.nonblocking(), None)?;
+    // For UDP, this option would take the port from another program.
+    socket.set_reuse_address(socket_type == Type::STREAM)?;
+    if !address.ip().is_unspecified() {
+        // Linux accepts this option for IPv6 sockets too.
+        socket.set_freebind_v4(true)?;
+    }
+    socket.bind(&address.into())?;
+    if socket_type == Type::STREAM {
+        socket.listen(LISTEN_BACKLOG)?;
+    }
+    Ok(socket)
+}
