@@ -24,6 +24,7 @@ use references::PodView;
 
 mod gateway;
 mod ingress;
+mod proxy;
 mod references;
 mod volumes;
 
@@ -113,8 +114,11 @@ static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
 static NODE_RULES: LazyLock<Vec<Rule>> = LazyLock::new(node_rules);
 
 impl NodeAuthorizer {
-    /// Returns the decision for a request. Returns no opinion for users that are not nodes.
+    /// Returns the decision for a request. Returns no opinion for users other than nodes and their proxies.
     pub fn authorize(&self, request: &Attributes, objects: &dyn Lister) -> Decision {
+        if proxy::allows(self, request, objects) {
+            return Decision::Allow("the Ingress proxy of a node".into());
+        }
         let Some(node) = request.user.node_name().filter(|node| !node.is_empty()) else {
             return Decision::NoOpinion(String::new());
         };
@@ -140,14 +144,11 @@ impl NodeAuthorizer {
         let is_related = match scope {
             Scope::Referenced(kind) => {
                 let name = &*requested_name(request, "metadata.name")?;
-                let is_for_gateway =
-                    |kind| gateway::Requested { kind, namespace: &request.namespace, name, objects }.is_needed_by(node);
                 self.is_referenced_by_pod(node, kind, &request.namespace, name, objects)
                     || (kind == ReferencedKind::Secret && self.needs_secret(node, &request.namespace, name, objects))
                     || (kind == ReferencedKind::ConfigMap
                         && [CUSTOM_CONFIG_MAP, wireguard::CONFIG_MAP].contains(&(request.namespace.as_str(), name)))
-                    || (kind == ReferencedKind::Secret && is_for_gateway("Secret"))
-                    || (kind == ReferencedKind::ConfigMap && is_for_gateway("ConfigMap"))
+                    || self.is_needed_by_proxy(node, kind, &request.namespace, name, objects)
             }
             Scope::Token => {
                 self.is_referenced_by_pod(
@@ -182,13 +183,31 @@ impl NodeAuthorizer {
         if is_related { Ok(()) } else { unrelated() }
     }
 
-    /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume for one of its pods.
+    /// Returns true if the node's proxy needs an object for the Ingresses and Gateways that it serves.
+    fn is_needed_by_proxy(
+        &self,
+        node: &str,
+        kind: ReferencedKind,
+        namespace: &str,
+        name: &str,
+        objects: &dyn Lister,
+    ) -> bool {
+        let is_for_gateway = |kind| gateway::Requested { kind, namespace, name, objects }.is_needed_by(node);
+        match kind {
+            ReferencedKind::Secret => {
+                ingress::references_secret(node, namespace, name, objects) || is_for_gateway("Secret")
+            }
+            ReferencedKind::ConfigMap => is_for_gateway("ConfigMap"),
+            _ => false,
+        }
+    }
+
+    /// Returns true if the node needs a Secret to mount a volume for one of its pods.
     fn needs_secret(&self, node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
         let is_used_on_node = |claim: &volumes::Reference| {
             self.is_referenced_by_pod(node, ReferencedKind::Claim, &claim.namespace, &claim.name, objects)
         };
-        ingress::references_secret(node, namespace, name, objects)
-            || volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
+        volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
     }
 
     /// Returns true if a pod on the node references the object.

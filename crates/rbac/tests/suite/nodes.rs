@@ -357,6 +357,27 @@ fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
 }
 
 #[test]
+fn a_proxy_reads_the_certificates_of_its_node_but_not_the_secrets_of_pods() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
+    lister.put("", "pods", "ns", "p", pod("p", "edge", json!({ "imagePullSecrets": [{ "name": "s-pull" }] })));
+    for (account, node, request, expected) in [
+        ("kube-system:ingress", "edge", "watch ns - secrets ?metadata.name=c-edge", true),
+        ("kube-system:ingress", "edge", "get - - nodes edge", true),
+        ("kube-system:ingress", "edge", "get - - nodes/proxy edge", false),
+        ("kube-system:ingress", "edge", "get ns - secrets s-pull", false),
+        ("kube-system:ingress", "edge", "list ns - secrets", false),
+        ("kube-system:ingress", "edge", "update ns - secrets c-edge", false),
+        ("kube-system:ingress", "plain", "get ns - secrets c-edge", false),
+        ("ns:ingress", "edge", "get ns - secrets c-edge", false),
+    ] {
+        let mut proxy = user(&format!("system:serviceaccount:{account}"));
+        proxy.extra.insert("authentication.kubernetes.io/node-name".into(), vec![node.into()]);
+        let decision = authorizer.authorize(&attributes(&proxy, request), &lister);
+        assert_eq!(matches!(decision, Decision::Allow(_)), expected, "{account} on {node}: {request}");
+    }
+}
+
+#[test]
 fn a_node_reads_only_the_secrets_that_served_gateways_may_use() {
     const GROUP: &str = "gateway.networking.k8s.io";
     let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
