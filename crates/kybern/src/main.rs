@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     if let Some(code) = commands::cni::run_if_requested() {
         return code;
     }
-    if let Some(result) = kybern_envtest::run_if_requested() {
+    if let Some(result) = kybern_roles::node_daemon::run_if_requested().or_else(kybern_envtest::run_if_requested) {
         return report(result.map(|()| ExitCode::SUCCESS), 1);
     }
     let cli = cli::Cli::parse();

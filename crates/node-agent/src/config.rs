@@ -367,6 +367,10 @@ impl Paths {
         // `kybern uninstall` removes `agent` on every node, but keeps entries that the node's first release lacked.
         self.data_dir.join("agent/log-links")
     }
+    /// The directory of the DNS server and the Ingress proxy.
+    pub fn daemons(&self) -> PathBuf {
+        self.state_dir().join("kybern-daemons")
+    }
     /// The logs of a pod, with one directory per container and one file per attempt (`0.log`).
     pub fn pod_logs(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.logs().join(format!("{namespace}_{name}_{uid}"))

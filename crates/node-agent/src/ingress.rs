@@ -1,29 +1,28 @@
 //! The node's Ingress proxy and its service account.
 //!
-//! The proxy does not use the node's identity. It reads Ingresses as the service account `kube-system/ingress`, with
-//! tokens that the node requests and that are bound to the node. Only the Secrets with TLS certificates are read with
-//! the node's identity.
-//!
-//! The proxy runs in the agent's process, and shares the agent's view of Services and their endpoints. It uses hyper
-//! and rustls, which the binary contains anyway.
+//! The proxy runs in its own process, and only while the node has routes. The agent reads routes and certificates for
+//! it as the service account `kube-system/ingress`, with tokens that are bound to the node and never leave the agent.
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, tls_connect};
 use crate::error::{Error, Result};
 use crate::node::tls::NodeTls;
 use crate::volumes::token::Token;
 use kybern_api::environment::Clock;
+use kybern_api::error::Reason;
 use kybern_api::ingress::{NAMESPACE, NODE_LABEL, SERVICE_ACCOUNT};
 use kybern_client::informer::Informer;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, Writer};
-use kybern_ingress::{Ingress, Metrics, Sources};
 use kybern_json::json;
+use kybern_node_daemons::Settings;
+use kybern_node_daemons::agent::{Access, ProxyAccess, ProxyDemand, Supervisor};
 use kybern_node_network::ClusterConnection;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The initial delay after a failed token request.
@@ -53,12 +52,13 @@ pub(crate) struct IngressRunner {
     /// Writes to the API with the node's identity.
     pub(crate) writer: Writer,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The proxy's metrics.
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) supervisor: Supervisor,
+    /// The proxy's memory limit in bytes.
+    pub(crate) memory_limit: i64,
 }
 
 impl IngressRunner {
-    /// Runs the proxy until cancelled.
+    /// Supervises the proxy until cancelled.
     pub(crate) async fn run(self, cancel: CancellationToken) {
         match cancel.run_until_cancelled(self.connect_as_proxy()).await {
             Some(Ok((proxy_api, token))) => self.serve(proxy_api, token, cancel).await,
@@ -68,26 +68,38 @@ impl IngressRunner {
     }
 
     async fn serve(self, proxy_api: ApiConnection, token: Token, cancel: CancellationToken) {
-        let informer = |group, version, plural| self.informers.all(&Resource::new(group, version, plural));
-        let ingress = Ingress {
+        let supervision = cancel.run_until_cancelled(self.supervise(Arc::new(proxy_api.clone()), &cancel));
+        let renewal = cancel.run_until_cancelled(self.renew_token(&proxy_api, token));
+        tokio::join!(supervision, renewal, proxy_api.run(cancel.clone()));
+    }
+
+    async fn supervise(&self, proxy_client: Arc<ApiConnection>, cancel: &CancellationToken) {
+        let services = self.informers.all(&Resource::new("", "v1", "services"));
+        let slices = self.informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices"));
+        let demand = ProxyDemand::start(&self.node, self.nodes(), services.clone(), proxy_client.clone(), cancel).await;
+        let access = ProxyAccess {
             node: self.node.clone(),
             config: self.config,
-            sources: Sources {
-                proxy_client: Arc::new(proxy_api.clone()),
-                node_client: Arc::new(self.api.clone()),
-                nodes: self.nodes(),
-                services: informer("", "v1", "services"),
-                slices: informer("discovery.k8s.io", "v1", "endpointslices"),
-            },
-            provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()),
-            metrics: self.metrics.clone(),
-            endpoint_filter: kybern_api::endpoints::is_valid_endpoint_ip,
+            nodes: self.nodes(),
+            services,
+            // The classes come from a server, so that a new proxy never starts without its policy and its Secrets.
+            informers: vec![slices, demand.ingresses.clone()],
+            proxy_client,
+            node_client: Arc::new(self.api.clone()),
+            has_current_servers: false.into(),
         };
-        let renewal = async { cancel.run_until_cancelled(self.renew_token(&proxy_api, token)).await };
-        let (result, _, ()) = tokio::join!(ingress.run(cancel.clone()), renewal, proxy_api.run(cancel.clone()));
-        if let Err(e) = result {
-            tracing::error!(error = %e, "cannot serve Ingress");
-        }
+        let kybern_ingress::Config { http, https } = self.config;
+        let settings = Settings::Ingress { node: self.node.clone(), http, https, memory_limit: self.memory_limit };
+        let mut is_needed = demand.exists();
+        let (sender, wanted) = watch::channel(is_needed.then(|| settings.clone()));
+        let follow_demand = async {
+            while !sender.is_closed() {
+                demand.wait_for_change(is_needed).await;
+                is_needed = !is_needed;
+                sender.send_replace(is_needed.then(|| settings.clone()));
+            }
+        };
+        tokio::join!(self.supervisor.run(Access::Ingress(Box::new(access)), wanted), follow_demand);
     }
 
     fn nodes(&self) -> Arc<Informer> {
@@ -98,12 +110,25 @@ impl IngressRunner {
     /// disables Ingress, first waits until Ingress is enabled.
     async fn connect_as_proxy(&self) -> Result<(ApiConnection, Token)> {
         let node_key = NamespacedName::new("", self.node.as_str());
-        self.nodes()
-            .wait_until(|nodes| {
-                nodes.get(&node_key).is_some_and(|n| n.object.metadata.label(NODE_LABEL) != Some("false"))
-            })
-            .await;
-        let token = self.request_token_with_retry().await;
+        let nodes = self.nodes();
+        let is_enabled = |nodes: &kybern_client::store::Store| {
+            nodes.get(&node_key).is_some_and(|n| n.object.metadata.label(NODE_LABEL) != Some("false"))
+        };
+        nodes.wait_for_sync().await;
+        // Ingress may have been disabled since the last agent started its proxy.
+        if !is_enabled(&nodes.store()) {
+            self.supervisor.drain().await;
+            nodes.wait_until(is_enabled).await;
+        }
+        let token = match self.request_token().await {
+            Ok(token) => token,
+            Err(error) => {
+                if matches!(error, Error::Api(status) if status.reason == Reason::NotFound) {
+                    self.supervisor.drain().await;
+                }
+                self.request_token_with_retry().await
+            }
+        };
         let node_tls = self.node_tls.clone();
         let servers = self.api.servers().borrow().clone();
         let config = ApiConnectionConfig {

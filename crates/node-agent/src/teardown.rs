@@ -10,6 +10,7 @@ use crate::node::logind;
 use crate::plugins::directory;
 use crate::runtime::leaked_shims;
 use crate::volumes::{csi, kubelet_dir};
+use kybern_node_daemons::agent::{ROLLBACK_MARKER, running_pids};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub use crate::pods::log_collection::{NODE_LOG_DIR, remove_empty_log_dirs};
 /// How long to wait for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills a node's containers, shims and containerd, unmounts everything that the node has mounted, and removes its
+/// Kills a node's containers, daemons, shims and containerd, unmounts everything that it has mounted, and removes its
 /// cgroups and the run-time state of its containers. Other files are kept. The agent must not be running.
 ///
 /// # Errors
@@ -29,13 +30,16 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // The runtime cannot be asked for its cgroup driver, so the cgroups of both drivers are cleaned up.
     let cgroup_trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
-    let runtime_pids = runtime_processes(paths);
+    let runtime_pids = [running_pids(&paths.daemons()).await, runtime_processes(paths)].concat();
     // containerd and the shims are killed first, because they could start other processes.
     kill_all(&runtime_pids);
     kill_and_wait(runtime_pids, || cgroup_trees.iter().flat_map(Cgroups::processes).collect()).await;
     for tree in &cgroup_trees {
         tree.stop_slices().await;
     }
+    // Neither exists if the node has never run a daemon.
+    _ = std::fs::remove_dir_all(paths.daemons());
+    _ = std::fs::remove_file(paths.device_plugins().join(ROLLBACK_MARKER));
     kubelet_dir::remove_all(paths);
     let unmount_result = csi::unmount_recorded_volumes(paths).and(directory::unmount(paths));
     let unmount_result = unmount_result.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));

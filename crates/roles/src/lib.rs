@@ -13,6 +13,7 @@ mod key_encryption;
 mod leader_tasks;
 mod live_settings;
 pub mod members;
+pub mod node_daemon;
 mod overview;
 #[cfg(test)]
 mod own_routes_test;

@@ -8,7 +8,6 @@ use crate::cgroup::{self, CgroupDriver, Cgroups};
 use crate::checkpoint::CheckpointStore;
 use crate::error::{Error, Result};
 use crate::events::{EventRecorder, InvolvedObject};
-use crate::ingress::IngressRunner;
 use crate::node::allocatable::NodeAllocatable;
 use crate::node::capacity::Capacity;
 use crate::node::housekeeping::Housekeeper;
@@ -37,7 +36,6 @@ use kybern_client::transport::{Resource, Transport};
 use kybern_client::write::Writer;
 use kybern_node_images::archive_dir::ArchiveDirectory;
 use kybern_node_images::pull::ImagePuller;
-use kybern_node_network::dns::Upstream;
 use kybern_node_network::{NetworkConfig, NodeNetwork, ProxyHealth, node_address};
 use kybern_wire::cri::{StatusResponse, VersionResponse};
 use std::collections::HashMap;
@@ -149,7 +147,8 @@ impl Agent {
         self.watch_node(&node, &node_object, tasks);
         components.csi.report_to_api(&node_object.nodes);
         self.start_plugin_manager(&components, plugin_handlers, node.managers.commands.clone(), tasks);
-        self.serve_ingress(&components, &node, tasks);
+        self.serve_dns(&node.informers, network.dns_addresses(), node.capacity.memory, tasks);
+        self.serve_ingress(&components, &node.informers, node.capacity.memory, tasks);
         self.serve_images(&engine, &mut components, &node_object.nodes, &runtime_events, tasks);
         tasks.spawn_once("container-runtime", engine.supervise(runtime_events, cancel.clone()));
         let context = self.pod_context(components, &node, node_object, cancel);
@@ -180,7 +179,6 @@ impl Agent {
             cluster_cidr: self.networks.pod_cidrs,
             service_cidr: self.networks.service_cidrs,
             dns: self.config.cluster_dns.clone(),
-            domain: self.config.cluster_domain.clone(),
             backend: self.networks.backend,
             data_dir: paths.pod_addresses(),
             wireguard_dir: paths.data_dir().join("cni/wireguard"),
@@ -189,7 +187,6 @@ impl Agent {
             program,
             external_runtime: self.config.runtime_endpoint.is_some(),
             options: self.config.addons.network.clone(),
-            upstream: self.config.upstream_dns.as_deref().map(Upstream::from_addresses),
             check: components.net_check.clone(),
             proxy_health: ProxyHealth::new(
                 self.config.proxy_healthz_address,
@@ -351,23 +348,6 @@ impl Agent {
         let paths = self.config.paths();
         handlers.push(Arc::new(CsiDriverHandler(components.csi.clone())));
         tasks.spawn_once("plugin-manager", PluginManager::new(paths, handlers, commands).run(tasks.cancel.clone()));
-    }
-
-    /// Starts the Ingress proxy if this node is configured to run one.
-    fn serve_ingress(&self, components: &Components, node: &NodeState, tasks: &AgentTasks) {
-        let Some(config) = self.config.ingress else { return };
-        let runner = IngressRunner {
-            node: self.config.name.clone(),
-            config,
-            node_tls: components.node_tls.clone(),
-            known_servers_file: self.config.paths().data_dir().join("servers-ingress"),
-            api: components.api.clone(),
-            informers: node.informers.clone(),
-            writer: node.writer.clone(),
-            clock: self.clock.clone(),
-            metrics: self.ingress_metrics.clone(),
-        };
-        tasks.spawn("ingress", runner, IngressRunner::run);
     }
 
     /// Shares image content with other nodes, and imports the archives in the image directory.

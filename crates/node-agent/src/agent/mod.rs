@@ -1,6 +1,7 @@
 //! The node agent. It joins the cluster, registers the node and runs its pods until it is cancelled.
 
 mod components;
+mod daemons;
 mod resources;
 mod tasks;
 mod trimming_transport;
@@ -78,7 +79,7 @@ pub struct Agent {
     clock: Arc<dyn Clock>,
     ids: Arc<dyn IdGenerator>,
     /// The metrics of the Ingress proxy.
-    ingress_metrics: Arc<kybern_ingress::Metrics>,
+    ingress_metrics: Arc<kybern_node_daemons::agent::ProxyMetrics>,
     probe_metrics: Arc<ProbeMetrics>,
     sync_loop: Arc<SyncLoopHeartbeat>,
     host_handler: Option<Arc<dyn HostHandler>>,

@@ -253,6 +253,12 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Moves a process into a cgroup, in each hierarchy that has the cgroup.
+    pub(crate) fn add_process(&self, cgroup: &str, pid: i32) -> Result<()> {
+        let files = self.hierarchies.iter().map(|hierarchy| cgroup_dir(&hierarchy.path, cgroup).join("cgroup.procs"));
+        files.filter(|file| file.exists()).try_for_each(|file| write(file, pid))
+    }
+
     /// Like [`Self::ensure`], but also passes the limits to systemd if it manages cgroups.
     ///
     /// # Errors

@@ -104,7 +104,7 @@ pub struct StreamHandlers {
     /// Checks the pod network's connectivity.
     pub net_check: Arc<NetCheck>,
     /// The metrics of the Ingress proxy.
-    pub ingress_metrics: Arc<kybern_ingress::Metrics>,
+    pub ingress_metrics: Arc<kybern_node_daemons::agent::ProxyMetrics>,
     /// The results of the probes on this node.
     pub probe_metrics: Arc<ProbeMetrics>,
     /// Shows whether pods are still being synced.
@@ -236,7 +236,7 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         "/configz" => {
             ("application/json", configz::response(&handlers.config, handlers.cgroup_driver).to_string().into())
         }
-        "/metrics" => match handlers.ingress_metrics.text() {
+        "/metrics" => match handlers.ingress_metrics.text().await {
             Ok(ingress_metrics) => {
                 let agent_metrics = handlers.stats.kubelet_metrics().await;
                 let ingress_metrics = kybern_metrics::from_openmetrics(&ingress_metrics);

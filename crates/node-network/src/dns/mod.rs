@@ -7,11 +7,10 @@ mod forward;
 mod lazy_object;
 mod server;
 mod system_resolver;
+mod watches;
 mod zone;
 
 pub use forward::Upstream;
+pub use server::DnsServer;
 pub use system_resolver::resolv_conf;
-
-pub(crate) use custom::CustomConfig;
-pub(crate) use server::{DnsServer, add_loopback_address};
-pub(crate) use zone::Zone;
+pub use watches::DnsInformers;

@@ -1,5 +1,5 @@
-//! The node's network. Waits for the node's podCIDR, installs the CNI configuration, and keeps the overlay, the Service
-//! rules and DNS in sync with the cluster's objects.
+//! The node's network. Waits for the node's podCIDR, installs the CNI configuration, and keeps the overlay and the
+//! Service rules in sync with the cluster's objects.
 
 mod dns;
 mod options;
@@ -10,7 +10,6 @@ pub use options::NetworkOptions;
 use crate::ClusterConnection;
 use crate::announce::Announcer;
 use crate::cni::{self, Backend, PeerNode, PluginDirs};
-use crate::dns::Upstream;
 use crate::firewall;
 use crate::netcheck::NetCheck;
 use crate::nft::NftTable;
@@ -18,7 +17,6 @@ use crate::policy;
 use crate::proxy::{self, HealthCheckServers, Model, NetworkCidrs, Proxy, ProxyHealth};
 use crate::wireguard;
 use futures::future::select_all;
-use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::net::ClusterCidrs;
 use kybern_api::object::{EventType, Object};
 use kybern_client::informer::Informer;
@@ -55,8 +53,6 @@ pub struct NetworkConfig {
     pub service_cidr: ClusterCidrs,
     /// The addresses of the cluster's DNS service.
     pub dns: Vec<IpAddr>,
-    /// The cluster's DNS domain.
-    pub domain: String,
     /// The backend that carries pod traffic between nodes.
     pub backend: Backend,
     /// The directory in which address allocations are stored.
@@ -74,8 +70,6 @@ pub struct NetworkConfig {
     pub external_runtime: bool,
     /// The built-in parts that this node runs.
     pub options: NetworkOptions,
-    /// DNS servers for names outside the cluster. If None, the machine's DNS servers are used.
-    pub upstream: Option<Upstream>,
     /// The network check, which determines the traffic that firewalls must accept.
     pub check: Arc<NetCheck>,
     /// The health of the service proxy.
@@ -88,6 +82,7 @@ pub struct NetworkConfig {
 pub struct NodeNetwork {
     ready: watch::Receiver<bool>,
     pod_cidrs: watch::Receiver<Option<ClusterCidrs>>,
+    dns_addresses: watch::Receiver<Vec<IpAddr>>,
 }
 
 /// The informers that the node's network reads.
@@ -98,8 +93,6 @@ struct NetworkInformers {
     nodes: Arc<Informer>,
     /// The node's pods.
     node_pods: Arc<Informer>,
-    /// The ConfigMap with the DNS stub domains and static hosts.
-    custom_dns: Arc<Informer>,
 }
 
 impl NetworkInformers {
@@ -109,12 +102,11 @@ impl NetworkInformers {
             slices: informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices")),
             nodes: informers.all(&Resource::new("", "v1", "nodes")),
             node_pods,
-            custom_dns: config_map_informer(informers, CUSTOM_CONFIG_MAP),
         }
     }
 }
 
-fn config_map_informer(informers: &SharedInformerFactory, (namespace, name): (&str, &str)) -> Arc<Informer> {
+pub(crate) fn config_map_informer(informers: &SharedInformerFactory, (namespace, name): (&str, &str)) -> Arc<Informer> {
     let selection =
         Selection { namespace: namespace.into(), fields: format!("metadata.name={name}"), ..Selection::default() };
     informers.informer(&Resource::new("", "v1", "configmaps"), &selection)
@@ -178,8 +170,16 @@ impl NodeNetwork {
                 cni::publish_network(config.plugin_dirs, config.options.shared_dirs, network_ready.clone())
             });
         }
-        tasks.start_dns(ready_rx.clone());
-        Self { ready: ready_rx, pod_cidrs }
+        let (addresses_tx, dns_addresses) = watch::channel(Vec::new());
+        tasks.spawn("DNS", move |(config, _, own_node)| {
+            dns::publish_addresses(config.dns, own_node, addresses_tx.clone())
+        });
+        Self { ready: ready_rx, pod_cidrs, dns_addresses }
+    }
+
+    /// Returns a receiver for the addresses on which the node must serve DNS. Empty until the node has its podCIDR.
+    pub fn dns_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.dns_addresses.clone()
     }
 
     /// Returns a receiver whose value becomes true once pods can be attached to the network: the node has its podCIDR

@@ -1,5 +1,7 @@
 //! The DNS server, which listens on the cluster's DNS address over UDP and TCP.
 
+mod sockets;
+
 use super::cache::Cache;
 use super::custom::CustomConfig;
 use super::forward::{DnsReply, Question, Upstream};
@@ -9,39 +11,22 @@ use arc_swap::ArcSwap;
 use hickory_proto::op::{Edns, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use hickory_server::Server;
-use hickory_server::net::runtime::Time;
-use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
+use hickory_server::server::{Request, ResponseHandle, ResponseHandler};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use kybern_api::net::IpFamily;
 use kybern_supervise as supervise;
 use parking_lot::RwLock;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::net::{TcpListener, UdpSocket};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Semaphore;
 
 /// The TTL of cluster names in seconds, as in CoreDNS.
 const TTL: u32 = 5;
-/// The time after which an idle TCP connection is closed.
-const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of responses that may wait to be sent on one TCP connection.
-const TCP_RESPONSE_BUFFER_SIZE: usize = 64;
+/// Bounds the memory for queries that wait for an upstream server. Further ones fail at once.
+static FORWARD_PERMITS: Semaphore = Semaphore::const_new(4096);
 /// The longest chain of ExternalName Services that is followed. The limit also breaks loops.
 const MAX_ALIASES: usize = 8;
-
-/// An error that prevents the DNS server from starting, or stops it.
-#[derive(Debug, thiserror::Error)]
-pub enum DnsError {
-    /// The address is in use, or does not belong to this host.
-    #[error("cannot serve DNS on {0}")]
-    Bind(SocketAddr, #[source] std::io::Error),
-    /// The UDP socket or the TCP listener failed and must be bound again.
-    #[error("a socket has failed: {0}")]
-    Socket(String),
-}
 
 /// A DNS server that answers from the cluster's zone and forwards other queries. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,28 +41,13 @@ pub struct DnsServer {
 impl DnsServer {
     /// Creates a server for this zone. It forwards queries for other names to `upstream` or, if that is None, to the
     /// machine's own DNS servers.
-    pub fn new(zone: Arc<RwLock<Zone>>, upstream: Option<Upstream>) -> Self {
+    pub(super) fn new(zone: Arc<RwLock<Zone>>, upstream: Option<Upstream>) -> Self {
         Self { zone, upstream, system_resolver: Arc::default(), custom: Arc::default(), cache: Arc::default() }
     }
 
     /// Returns a handle through which the stub domains and static hosts can be replaced while the server is running.
-    pub fn custom_config(&self) -> Arc<ArcSwap<CustomConfig>> {
+    pub(super) fn custom_config(&self) -> Arc<ArcSwap<CustomConfig>> {
         self.custom.clone()
-    }
-
-    /// Serves on `address` until cancelled.
-    ///
-    /// # Errors
-    /// When the address cannot be bound, or a socket fails.
-    ///
-    /// # Panics
-    /// When a task that serves a socket panics. The panic is propagated, so that the caller's supervisor counts it and
-    /// restarts the server.
-    pub async fn serve(self, address: SocketAddr, cancel: CancellationToken) -> Result<(), DnsError> {
-        let bind_error = |e| DnsError::Bind(address, e);
-        let udp = UdpSocket::bind(address).await.map_err(bind_error)?;
-        let tcp = TcpListener::bind(address).await.map_err(bind_error)?;
-        serve_on(self, udp, tcp, cancel).await
     }
 
     /// Returns the response code and records for a cluster name or a static host. None if the name must be forwarded.
@@ -172,20 +142,14 @@ impl DnsServer {
         if let Some(cached) = self.cache.get(&key) {
             return cached;
         }
+        let Ok(_permit) = FORWARD_PERMITS.try_acquire() else { return DnsReply::with_code(ResponseCode::ServFail) };
         let (upstream, question) = &key;
         let Some(reply) = upstream.query(question).await else { return DnsReply::with_code(ResponseCode::ServFail) };
         self.cache.put(key, &reply);
         reply
     }
-}
 
-#[async_trait::async_trait]
-impl RequestHandler for DnsServer {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        mut response_handler: R,
-    ) -> ResponseInfo {
+    async fn handle_request(&self, request: &Request, mut response_handler: ResponseHandle) {
         let dnssec_ok = request.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
         let reply = match request.request_info() {
             Err(_) => DnsReply::with_code(ResponseCode::FormErr),
@@ -212,48 +176,11 @@ impl RequestHandler for DnsServer {
         if let Some(edns) = &edns {
             builder.edns(edns);
         }
-        match response_handler.send_response(builder.build(metadata, &reply.answers, &reply.authorities, [], [])).await
-        {
-            Ok(info) => info,
-            Err(e) => {
-                tracing::debug!("cannot answer {}: {e}", request.src().ip());
-                server_failure(request)
-            }
+        let response = builder.build(metadata, &reply.answers, &reply.authorities, [], []);
+        if let Err(e) = response_handler.send_response(response).await {
+            tracing::debug!("cannot answer {}: {e}", request.src().ip());
         }
     }
-}
-
-/// Serves on both sockets until `cancel` fires or either socket's task ends. If a task panics, the panic is propagated.
-async fn serve_on(
-    handler: impl RequestHandler + Clone,
-    udp: UdpSocket,
-    tcp: TcpListener,
-    cancel: CancellationToken,
-) -> Result<(), DnsError> {
-    // Each socket has its own hickory `Server`, because a `Server` reports an error only after all of its sockets have
-    // closed.
-    let (mut udp_server, mut tcp_server) = (Server::new(handler.clone()), Server::new(handler));
-    udp_server.register_socket(udp);
-    tcp_server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_BUFFER_SIZE);
-    let outcome = tokio::select! {
-        outcome = udp_server.block_until_done() => outcome,
-        outcome = tcp_server.block_until_done() => outcome,
-        () = cancel.cancelled() => Ok(()),
-    };
-    if let Err(error) = outcome {
-        // hickory reports a panic only as the text of tokio's `JoinError`.
-        let message = error.to_string();
-        if message.contains("panicked") {
-            std::panic::resume_unwind(Box::new(message));
-        }
-        return Err(DnsError::Socket(message));
-    }
-    for mut server in [udp_server, tcp_server] {
-        if let Err(e) = server.shutdown_gracefully().await {
-            tracing::debug!("cannot stop the DNS server: {e}");
-        }
-    }
-    Ok(())
 }
 
 /// Returns the target if the answer is a single CNAME record.
@@ -273,22 +200,6 @@ fn address_record(address: IpAddr) -> RData {
         IpAddr::V4(a) => RData::A(A(a)),
         IpAddr::V6(a) => RData::AAAA(AAAA(a)),
     }
-}
-
-fn server_failure(request: &Request) -> ResponseInfo {
-    let mut metadata = Metadata::response_from_request(&request.metadata);
-    metadata.response_code = ResponseCode::ServFail;
-    hickory_proto::op::Header { metadata, counts: hickory_proto::op::HeaderCounts::default() }.into()
-}
-
-/// Assigns `address` to this host's loopback link, so that pods' queries are answered here.
-///
-/// # Errors
-/// On a netlink failure.
-pub async fn add_loopback_address(address: IpAddr) -> std::io::Result<()> {
-    let links = crate::net::link::Links::open()?;
-    links.set_up("lo").await?;
-    links.add_address("lo", address, if address.is_ipv4() { 32 } else { 128 }).await
 }
 
 #[cfg(test)]

@@ -5,8 +5,11 @@ use super::*;
 use hickory_proto::op::{Message, MessageType, Query};
 use kybern_api::object::EventType;
 use kybern_json::{Value, json};
-use tokio::sync::Notify;
-use tokio_util::sync::DropGuard;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::{TcpListener, UdpSocket};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 /// A cluster's DNS server and its upstream. The upstream is a second `DnsServer` that serves the domain `example.org`.
 struct TestServers {
@@ -34,8 +37,8 @@ impl TestServers {
         let upstream = DnsServer::new(upstream_zone.clone(), Some(Upstream::default()));
         let dns = DnsServer::new(with_services(zone(), cluster_services), Some(Upstream::new(vec![upstream_address])));
         let custom = dns.custom_config();
-        tokio::spawn(serve_on(upstream, upstream_udp, upstream_tcp, cancel.clone()));
-        tokio::spawn(serve_on(dns, udp, tcp, cancel.clone()));
+        tokio::spawn(upstream.serve(upstream_udp, upstream_tcp, TaskTracker::new(), cancel.clone()));
+        tokio::spawn(dns.serve(udp, tcp, TaskTracker::new(), cancel.clone()));
         Self { address, upstream: upstream_address, upstream_zone, custom, _serving: cancel.drop_guard() }
     }
 
@@ -186,42 +189,27 @@ async fn an_upstream_answer_is_cached() {
     assert_eq!(servers.query_data(name, RecordType::AAAA).await.1, ResponseCode::NXDomain, "AAAA is not cached yet");
 }
 
-/// A handler that makes hickory's UDP task panic. Each query runs in a task of its own, so an ordinary panic would not
-/// reach the UDP task. However, the UDP task drops the panic's payload when the next query arrives, so this handler
-/// uses a payload that panics when dropped.
-#[derive(Clone, Default)]
-struct PanickingHandler {
-    called: Arc<Notify>,
-}
-
-struct PanicOnDrop;
-
-impl Drop for PanicOnDrop {
-    fn drop(&mut self) {
-        panic!("injected");
-    }
-}
-
-#[async_trait::async_trait]
-impl RequestHandler for PanickingHandler {
-    async fn handle_request<R: ResponseHandler, T: Time>(&self, _request: &Request, _out: R) -> ResponseInfo {
-        self.called.notify_one();
-        std::panic::resume_unwind(Box::new(PanicOnDrop))
-    }
-}
-
 #[tokio::test]
-async fn a_panic_in_a_socket_task_reaches_the_supervisor() {
-    let (udp, tcp) = bind_sockets().await;
-    let (address, handler) = (udp.local_addr().unwrap(), PanickingHandler::default());
-    let server = tokio::spawn(serve_on(handler.clone(), udp, tcp, CancellationToken::new()));
-    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+async fn a_query_in_progress_is_answered_after_the_server_has_stopped() {
+    let ((udp, tcp), (upstream, _), (client, _)) = (bind_sockets().await, bind_sockets().await, bind_sockets().await);
+    client.connect(udp.local_addr().unwrap()).await.unwrap();
+    let dns = DnsServer::new(Arc::new(RwLock::new(zone())), Some(Upstream::new(vec![upstream.local_addr().unwrap()])));
+    let cancel = CancellationToken::new();
+    let server = tokio::spawn(dns.serve(udp, tcp, TaskTracker::new(), cancel.clone()));
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
     message.add_query(Query::query(Name::from_str("example.org.").unwrap(), RecordType::A));
-    let query = message.to_vec().unwrap();
-    client.send_to(&query, address).await.unwrap();
-    handler.called.notified().await;
-    client.send_to(&query, address).await.unwrap();
-    let outcome = tokio::time::timeout(Duration::from_secs(60), server).await.expect("the server stops");
-    assert!(outcome.expect_err("the server panics").is_panic());
+    let (query, mut buffer) = (message.to_vec().unwrap(), [0; 512]);
+    for length in [3, 14, query.len()] {
+        client.send(&query[..length]).await.unwrap();
+    }
+    let (length, sender) = upstream.recv_from(&mut buffer).await.unwrap();
+    cancel.cancel();
+    server.await.unwrap();
+    let id = Message::from_vec(&buffer[..length]).unwrap().metadata.id;
+    let answer = Message::error_msg(id, OpCode::Query, ResponseCode::NXDomain);
+    upstream.send_to(&answer.to_vec().unwrap(), sender).await.unwrap();
+    for expected in [ResponseCode::FormErr, ResponseCode::NXDomain] {
+        let length = client.recv(&mut buffer).await.unwrap();
+        assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.response_code, expected);
+    }
 }

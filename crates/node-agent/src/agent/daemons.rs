@@ -1,0 +1,108 @@
+//! Starts the supervisors of the node's DNS server and Ingress proxy.
+
+use super::tasks::AgentTasks;
+use super::{Agent, Components};
+use crate::cgroup::{Cgroups, Limits};
+use crate::ingress::IngressRunner;
+use kybern_client::informer_factory::SharedInformerFactory;
+use kybern_client::write::Writer;
+use kybern_node_daemons::agent::{Access, ROLLBACK_MARKER, Supervisor};
+use kybern_node_daemons::{Kind, Settings};
+use kybern_node_network::dns::DnsInformers;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Maximum number of threads in all processes of a daemon.
+const MAX_THREADS: i64 = 2048;
+
+impl Agent {
+    /// Serves DNS on `addresses`. `memory` is the machine's, in bytes.
+    pub(super) fn serve_dns(
+        &self,
+        informers: &SharedInformerFactory,
+        addresses: watch::Receiver<Vec<IpAddr>>,
+        memory: i64,
+        tasks: &AgentTasks,
+    ) {
+        let state = (
+            self.supervisor(Kind::Dns, memory),
+            DnsInformers::start(informers),
+            addresses,
+            self.config.upstream_dns.clone(),
+        );
+        tasks.spawn("dns", state, |(supervisor, informers, addresses, upstream), cancel| async move {
+            cancel.run_until_cancelled(supervise_dns(supervisor, informers, addresses, upstream)).await;
+        });
+    }
+
+    /// Runs the Ingress proxy if this node is configured for one.
+    pub(super) fn serve_ingress(
+        &self,
+        components: &Components,
+        informers: &SharedInformerFactory,
+        memory: i64,
+        tasks: &AgentTasks,
+    ) {
+        let supervisor = Supervisor { metrics: self.ingress_metrics.clone(), ..self.supervisor(Kind::Ingress, memory) };
+        let Some(config) = self.config.ingress else {
+            return tasks.spawn_once("ingress", async move { supervisor.drain().await });
+        };
+        let runner = IngressRunner {
+            node: self.config.name.clone(),
+            config,
+            node_tls: components.node_tls.clone(),
+            known_servers_file: self.config.paths().data_dir().join("servers-ingress"),
+            api: components.api.clone(),
+            informers: informers.clone(),
+            writer: Writer::new(Arc::new(components.api.clone()), "kubelet", 0),
+            clock: self.clock.clone(),
+            supervisor,
+            memory_limit: Kind::Ingress.memory_limit(memory),
+        };
+        tasks.spawn("ingress", runner, IngressRunner::run);
+    }
+
+    fn supervisor(&self, kind: Kind, memory: i64) -> Supervisor {
+        let (paths, cgroups) = (self.config.paths(), Cgroups::new(&self.config.cgroup_root));
+        let cgroup = format!("{}/kybern-{}", self.config.cgroup_root.trim_end_matches('/'), kind.name());
+        let limits = Limits { memory: Some(kind.memory_limit(memory)), pids: Some(MAX_THREADS), ..Limits::default() };
+        Supervisor {
+            kind,
+            daemons_dir: paths.daemons(),
+            rollback_marker: paths.device_plugins().join(ROLLBACK_MARKER),
+            cluster_dns: self.config.cluster_dns.first().copied(),
+            cluster_domain: self.config.cluster_domain.clone(),
+            limit_resources: Arc::new(move |pid| {
+                if let Err(error) = cgroups.ensure(&cgroup, &limits).and(cgroups.add_process(&cgroup, pid)) {
+                    tracing::warn!(daemon = kind.name(), %error, "cannot limit the resources of a node daemon");
+                }
+            }),
+            metrics: Arc::default(),
+        }
+    }
+}
+
+async fn supervise_dns(
+    supervisor: Supervisor,
+    informers: DnsInformers,
+    mut addresses: watch::Receiver<Vec<IpAddr>>,
+    upstream: Option<Vec<IpAddr>>,
+) {
+    // A running server is left alone until its addresses are known.
+    if addresses.wait_for(|addresses| !addresses.is_empty()).await.is_err() {
+        return;
+    }
+    let settings = |addresses: &[IpAddr]| {
+        let domain = supervisor.cluster_domain.clone();
+        Some(Settings::Dns { addresses: addresses.to_vec(), domain, upstream: upstream.clone() })
+    };
+    let (sender, wanted) = watch::channel(settings(&addresses.borrow()));
+    let access = Access::Dns(informers, addresses.clone());
+    let follow_addresses = async {
+        while addresses.changed().await.is_ok() {
+            sender.send_replace(settings(&addresses.borrow()));
+        }
+    };
+    tokio::join!(supervisor.run(access, wanted), follow_addresses);
+}

@@ -1,0 +1,163 @@
+//! The agent's side: keeps one current process of a daemon running, and serves its requests.
+
+mod access;
+mod demand;
+mod processes;
+pub(crate) mod requests;
+pub(crate) mod root_dir;
+
+pub use access::{Access, ProxyAccess};
+pub use demand::ProxyDemand;
+pub use processes::{ProxyMetrics, running_pids};
+
+use crate::channel::{Channel, PEER_TIMEOUT};
+use crate::protocol::{Command, Health, Probe};
+use crate::{Kind, Settings};
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::{Mode, SFlag, mknod};
+use processes::Process;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// The name of a socket file in the directory of the device plugins. Agents before 0.3.0 serve the daemons' ports
+/// themselves, and remove all sockets there when they start. A daemon that loses this file therefore drains.
+pub const ROLLBACK_MARKER: &str = "kybern-daemons.sock";
+
+/// Delays before a restart. They grow only while no process becomes ready.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(20);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Intervals between probes, before and after a process is ready.
+const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Manages the processes of one kind of daemon.
+#[derive(Clone)]
+pub struct Supervisor {
+    /// The kind of daemon.
+    pub kind: Kind,
+    /// The directory of all the node's daemons.
+    pub daemons_dir: PathBuf,
+    /// The path of [`ROLLBACK_MARKER`].
+    pub rollback_marker: PathBuf,
+    /// The cluster's DNS address, through which the proxy resolves names.
+    pub cluster_dns: Option<IpAddr>,
+    /// The cluster's domain.
+    pub cluster_domain: String,
+    /// Moves a process into the daemon's cgroup.
+    pub limit_resources: Arc<dyn Fn(i32) + Send + Sync>,
+    /// Is told which process has the current metrics.
+    pub metrics: Arc<ProxyMetrics>,
+}
+
+impl Supervisor {
+    fn dir(&self) -> PathBuf {
+        self.daemons_dir.join(self.kind.name())
+    }
+
+    /// Keeps a process with the `wanted` settings running, or none. It stays when this future is dropped.
+    pub async fn run(&self, access: Access, mut wanted: watch::Receiver<Option<Settings>>) {
+        let listener = loop {
+            match root_dir::create(&self.dir()) {
+                Ok(listener) => break listener,
+                Err(error) => tracing::error!("cannot create {}: {error}; retrying", self.dir().display()),
+            }
+            sleep(MAX_RESTART_DELAY).await;
+        };
+        let supervise = async {
+            loop {
+                let settings = wanted.borrow_and_update().clone();
+                tokio::select! {
+                    () = self.maintain(settings) => {}
+                    Ok(()) = wanted.changed() => {}
+                }
+            }
+        };
+        tokio::select! {
+            () = requests::serve(listener, Arc::new(access), self.dir()) => {}
+            () = supervise => {}
+        }
+    }
+
+    /// Makes all processes release their ports, and exit once they have finished their work.
+    pub async fn drain(&self) {
+        self.metrics.set_source(None);
+        processes::drain_except(&self.dir(), None).await;
+    }
+
+    async fn maintain(&self, settings: Option<Settings>) {
+        let Some(settings) = settings else {
+            self.drain().await;
+            return std::future::pending().await;
+        };
+        let mut delay = MIN_RESTART_DELAY;
+        loop {
+            let mut was_ready = false;
+            let Err(error) = self.supervise_process(&settings, &mut was_ready).await;
+            tracing::error!(daemon = self.kind.name(), "a node daemon has failed: {error}; restarting it");
+            delay = if was_ready { MIN_RESTART_DELAY } else { (delay * 2).min(MAX_RESTART_DELAY) };
+            sleep(delay).await;
+        }
+    }
+
+    async fn supervise_process(&self, settings: &Settings, was_ready: &mut bool) -> io::Result<Infallible> {
+        let mut files = root_dir::Files::default();
+        files.update(self);
+        let mut process = self.find_or_start(settings).await?;
+        (self.limit_resources)(process.pid);
+        self.metrics.set_source(Some(process.socket.clone()));
+        loop {
+            let result = timeout(PEER_TIMEOUT, self.probe(&mut process.channel)).await;
+            let health = process.kill_if_stuck(result)?;
+            for _ in 0..health.new_panics {
+                kybern_supervise::record_panic(self.kind.name(), &"see the daemon's message above");
+            }
+            if health.is_ready && !std::mem::replace(was_ready, true) {
+                tracing::info!(daemon = self.kind.name(), pid = process.pid, "a node daemon is ready");
+                processes::drain_except(&self.dir(), Some(process.pid)).await;
+            }
+            let interval = if health.is_ready { PROBE_INTERVAL } else { STARTUP_PROBE_INTERVAL };
+            if timeout(interval, process.channel.closed()).await.is_ok() {
+                return Err(io::Error::other("its process has exited"));
+            }
+            files.update(self);
+        }
+    }
+
+    async fn find_or_start(&self, settings: &Settings) -> io::Result<Process> {
+        let identity = processes::identity(settings)?;
+        for mut process in processes::running(&self.dir()).await {
+            if attach(&mut process, &identity).await.unwrap_or(false) {
+                return Ok(process);
+            }
+        }
+        let mut process = processes::start(self.kind, &self.dir(), &identity).await?;
+        if attach(&mut process, &identity).await? { Ok(process) } else { Err(io::Error::other("it is draining")) }
+    }
+
+    async fn probe(&self, channel: &mut Channel) -> io::Result<Health> {
+        let has_debug_logs = tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG;
+        channel.send(&Probe { has_debug_logs }).await?;
+        let marker = self.open_rollback_marker();
+        channel.send_descriptor(marker.as_ref().map(OwnedFd::as_fd)).await?;
+        channel.receive().await
+    }
+
+    fn open_rollback_marker(&self) -> Option<OwnedFd> {
+        // The file usually exists already.
+        _ = mknod(&self.rollback_marker, SFlag::S_IFSOCK, Mode::empty(), 0);
+        open(&self.rollback_marker, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty()).ok()
+    }
+}
+
+async fn attach(process: &mut Process, identity: &str) -> io::Result<bool> {
+    process.channel.send(&Command::Attach(identity.into())).await?;
+    let result = timeout(PEER_TIMEOUT, process.channel.receive()).await;
+    process.kill_if_stuck(result)
+}

@@ -1,0 +1,155 @@
+//! Starts and finds a daemon's processes, and sends commands to them.
+
+use crate::channel::{Channel, MAX_DATA_BYTES, PEER_TIMEOUT};
+use crate::protocol::{Command, IDENTITY_VARIABLE, Identity, Port, control_socket_name};
+use crate::{COMMAND, Kind, Settings};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use parking_lot::Mutex;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The agent's own program, even if an upgrade has replaced its file.
+const PROGRAM: &str = "/proc/self/exe";
+const LOG_VARIABLES: [&str; 2] = ["KYBERN_LOG", "KYBERN_LOG_FORMAT"];
+/// The rest of the environment that a daemon inherits. Other variables may hold the join token.
+const OTHER_VARIABLES: [&str; 4] = ["JOURNAL_STREAM", "LD_LIBRARY_PATH", "LLVM_PROFILE_FILE", "RUST_BACKTRACE"];
+const START_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A running process, with a connection for one command.
+pub(super) struct Process {
+    pub(super) pid: i32,
+    pub(super) socket: PathBuf,
+    pub(super) channel: Channel,
+}
+
+impl Process {
+    async fn connect(socket: &Path) -> io::Result<Self> {
+        let channel = Channel::connect(socket).await?;
+        let pid = channel.peer().ok_or_else(|| io::Error::other("the process is in another container"))?;
+        Ok(Self { pid, socket: socket.into(), channel })
+    }
+
+    /// Kills the process if it has not responded in time. Its open connection proves that the ID is still its own.
+    pub(super) fn kill_if_stuck<T>(&self, response: Result<io::Result<T>, Elapsed>) -> io::Result<T> {
+        response.unwrap_or_else(|_| {
+            kill(Pid::from_raw(self.pid), Signal::SIGKILL)?;
+            Err(io::Error::other("its process did not respond, and was killed"))
+        })
+    }
+}
+
+/// Returns the encoded identity of the process that this agent would start.
+pub(super) fn identity(settings: &Settings) -> io::Result<String> {
+    let file = std::fs::metadata(PROGRAM)?;
+    let log_settings = LOG_VARIABLES.map(|name| std::env::var(name).ok()).into();
+    let program = (file.dev(), file.ino(), file.mtime());
+    Ok(kybern_json::to_string(&Identity { settings: settings.clone(), program, log_settings })?)
+}
+
+/// Starts a process. It drops its privileges itself, because its user may be unable to read the program.
+pub(super) async fn start(kind: Kind, dir: &Path, identity: &str) -> io::Result<Process> {
+    let mut command = tokio::process::Command::new(PROGRAM);
+    command.arg0("kybern").args([COMMAND, kind.name()]).current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null());
+    command.env_clear().env(IDENTITY_VARIABLE, identity);
+    command.envs(LOG_VARIABLES.iter().chain(&OTHER_VARIABLES).filter_map(|name| Some((name, std::env::var_os(name)?))));
+    let mut child = command.spawn()?;
+    let socket = dir.join(control_socket_name(child.id().unwrap_or_default()));
+    let exit = tokio::spawn(async move {
+        if let Ok(status) = child.wait().await
+            && !status.success()
+        {
+            tracing::warn!(daemon = kind.name(), "a node daemon has ended with {status}");
+        }
+    });
+    let deadline = Instant::now() + PEER_TIMEOUT;
+    while !exit.is_finished() && Instant::now() < deadline {
+        sleep(START_POLL_INTERVAL).await;
+        if let Ok(process) = Process::connect(&socket).await {
+            return Ok(process);
+        }
+    }
+    Err(io::Error::other("its process did not start"))
+}
+
+/// Returns the processes that have a socket in `dir`, and removes the sockets of those that have exited.
+pub(super) async fn running(dir: &Path) -> Vec<Process> {
+    let mut processes = Vec::new();
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let Some(pid) = name.to_str().and_then(|name| name.strip_suffix(".sock")) else { continue };
+        match Process::connect(&entry.path()).await {
+            Ok(process) => processes.push(process),
+            Err(_) if Path::new("/proc").join(pid).exists() => {}
+            Err(_) => _ = std::fs::remove_file(entry.path()),
+        }
+    }
+    processes
+}
+
+/// Returns the process IDs of all daemons of a node.
+pub async fn running_pids(daemons_dir: &Path) -> Vec<i32> {
+    let mut pids = Vec::new();
+    for kind in [Kind::Dns, Kind::Ingress] {
+        let processes = running(&daemons_dir.join(kind.name())).await;
+        pids.extend(processes.iter().map(|process| process.pid));
+    }
+    pids
+}
+
+pub(super) async fn drain_except(dir: &Path, current: Option<i32>) {
+    for mut process in running(dir).await {
+        if Some(process.pid) != current {
+            // This fails only if the process is exiting.
+            _ = process.channel.send(&Command::Drain).await;
+        }
+    }
+}
+
+/// Returns the socket for a port, if a process other than `requester` has it.
+pub(super) async fn shared_socket(dir: &Path, port: Port, requester: Option<i32>) -> Option<OwnedFd> {
+    for mut process in running(dir).await {
+        if Some(process.pid) != requester && process.channel.send(&Command::Share(port)).await.is_ok() {
+            let response = timeout(PEER_TIMEOUT, process.channel.receive_descriptor()).await;
+            if let Ok(Some(socket)) = process.kill_if_stuck(response) {
+                return Some(socket);
+            }
+        }
+    }
+    None
+}
+
+/// Reads the metrics of the current proxy.
+#[derive(Debug, Default)]
+pub struct ProxyMetrics(Mutex<Option<PathBuf>>);
+
+impl ProxyMetrics {
+    pub(super) fn set_source(&self, socket: Option<PathBuf>) {
+        *self.0.lock() = socket;
+    }
+
+    /// Returns the metrics in the OpenMetrics text format. They have no samples while no proxy responds.
+    ///
+    /// # Errors
+    /// If they cannot be encoded.
+    pub async fn text(&self) -> Result<String, std::fmt::Error> {
+        match timeout(METRICS_TIMEOUT, self.fetch()).await {
+            Ok(Some(text)) => Ok(text),
+            _ => kybern_ingress::Metrics::default().text(),
+        }
+    }
+
+    async fn fetch(&self) -> Option<String> {
+        let socket = self.0.lock().clone()?;
+        let mut channel = Channel::connect(&socket).await.ok()?;
+        channel.send(&Command::Metrics).await.ok()?;
+        String::from_utf8(channel.receive_frame(MAX_DATA_BYTES).await.ok()?).ok()
+    }
+}

@@ -1,0 +1,88 @@
+//! Carries out the agent's commands.
+
+use super::client::AgentClient;
+use crate::channel::{Channel, PEER_TIMEOUT};
+use crate::protocol::{Command, Health, Probe};
+use kybern_ingress::{Metrics, Sockets};
+use parking_lot::Mutex;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::time::{sleep, timeout};
+
+/// Interval at which a daemon without an agent checks the rollback marker.
+const MARKER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state of a daemon that the agent can read or change.
+pub(super) struct Control {
+    pub(super) identity: String,
+    pub(super) client: Arc<AgentClient>,
+    pub(super) sockets: Sockets,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) set_debug_logs: Box<dyn Fn(bool) + Send + Sync>,
+    pub(super) rollback_marker: Mutex<Option<OwnedFd>>,
+    pub(super) reported_panics: AtomicU64,
+}
+
+impl Control {
+    pub(super) async fn serve(self: Arc<Self>, listener: UnixListener) {
+        loop {
+            let channel = Channel::accept(&listener).await;
+            tokio::spawn(self.clone().respond(channel));
+        }
+    }
+
+    async fn respond(self: Arc<Self>, mut channel: Channel) -> io::Result<()> {
+        match channel.receive::<Command>().await? {
+            Command::Attach(identity) if identity == self.identity && !self.sockets.handover.is_cancelled() => {
+                channel.send(&true).await?;
+                self.client.supervisors.send_modify(|count| *count += 1);
+                let result = self.answer_probes(&mut channel).await;
+                self.client.supervisors.send_modify(|count| *count -= 1);
+                result
+            }
+            Command::Attach(_) => channel.send(&false).await,
+            Command::Share(port) => {
+                let socket = self.client.open_socket(port);
+                channel.send_descriptor(socket.as_ref().map(AsFd::as_fd)).await
+            }
+            Command::Drain => {
+                self.sockets.handover.cancel();
+                Ok(())
+            }
+            Command::Metrics => channel.send_frame(self.metrics.text().map_err(io::Error::other)?.as_bytes()).await,
+        }
+    }
+
+    async fn answer_probes(&self, channel: &mut Channel) -> io::Result<()> {
+        let mut has_debug_logs = None;
+        while let Some(probe) = self.sockets.handover.run_until_cancelled(channel.receive::<Probe>()).await {
+            let (probe, marker) = (probe?, channel.receive_descriptor().await?);
+            *self.rollback_marker.lock() = marker;
+            if has_debug_logs.replace(probe.has_debug_logs) != Some(probe.has_debug_logs) {
+                (self.set_debug_logs)(probe.has_debug_logs);
+            }
+            let panics: u64 = kybern_supervise::panic_counts().values().sum();
+            let new_panics = panics.saturating_sub(self.reported_panics.swap(panics, Ordering::Relaxed));
+            let is_ready = self.sockets.ready.is_cancelled();
+            channel.send(&Health { is_ready, new_panics: new_panics.try_into().unwrap_or(u8::MAX) }).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts draining if no agent takes charge of this process, or if an agent without daemons starts.
+    pub(super) async fn drain_when_abandoned(self: Arc<Self>) {
+        let mut supervisors = self.client.supervisors.subscribe();
+        let mut is_wanted = timeout(PEER_TIMEOUT, supervisors.wait_for(|count| *count > 0)).await.is_ok();
+        while is_wanted {
+            sleep(MARKER_INTERVAL).await;
+            _ = supervisors.wait_for(|count| *count == 0).await;
+            let marker = self.rollback_marker.lock().as_ref().and_then(|marker| nix::sys::stat::fstat(marker).ok());
+            is_wanted = marker.is_none_or(|file| file.st_nlink > 0);
+        }
+        self.sockets.handover.cancel();
+    }
+}

@@ -1,0 +1,106 @@
+//! Keeps a DNS server's zone and settings in sync with the cluster.
+
+use super::custom::CustomConfig;
+use super::zone::Zone;
+use super::{DnsServer, Upstream};
+use crate::network::{apply_delta, config_map_informer};
+use arc_swap::ArcSwap;
+use kybern_api::dns::CUSTOM_CONFIG_MAP;
+use kybern_client::informer::Informer;
+use kybern_client::informer_factory::SharedInformerFactory;
+use kybern_client::store::Delta;
+use kybern_client::transport::Resource;
+use kybern_supervise::restart_on_panic;
+use parking_lot::RwLock;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The informers that the DNS server reads.
+#[derive(Clone)]
+pub struct DnsInformers {
+    /// All Services.
+    pub services: Arc<Informer>,
+    /// All EndpointSlices.
+    pub slices: Arc<Informer>,
+    /// The ConfigMap with the stub domains and static hosts.
+    pub custom: Arc<Informer>,
+}
+
+impl DnsInformers {
+    /// Starts the informers.
+    pub fn start(factory: &SharedInformerFactory) -> Self {
+        Self {
+            services: factory.all(&Resource::new("", "v1", "services")),
+            slices: factory.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices")),
+            custom: config_map_informer(factory, CUSTOM_CONFIG_MAP),
+        }
+    }
+
+    /// Returns a server that follows the cluster, as soon as it knows all objects. It forwards queries for other
+    /// names to `upstream` or, if that is None, to the machine's own DNS servers.
+    pub async fn into_server(self, domain: String, upstream: Option<Upstream>) -> DnsServer {
+        let zone = Arc::new(RwLock::new(Zone::new(&domain)));
+        let server = DnsServer::new(zone.clone(), upstream);
+        let (custom, (synced_tx, mut synced)) = (server.custom_config(), watch::channel(false));
+        tokio::spawn(restart_on_panic("DNS zone", move || {
+            watch_cluster(domain.clone(), self.clone(), zone.clone(), custom.clone(), synced_tx.clone())
+        }));
+        _ = synced.changed().await;
+        server
+    }
+}
+
+/// Keeps the zone in sync with Services and EndpointSlices. When this task is restarted after a panic, the old zone
+/// stays in use until all objects have been read again.
+async fn watch_cluster(
+    domain: String,
+    informers: DnsInformers,
+    zone: Arc<RwLock<Zone>>,
+    custom: Arc<ArcSwap<CustomConfig>>,
+    synced_tx: watch::Sender<bool>,
+) {
+    informers.services.wait_for_sync().await;
+    informers.slices.wait_for_sync().await;
+    let (mut services, mut slices) = (informers.services.subscribe(), informers.slices.subscribe());
+    informers.custom.wait_for_sync().await;
+    let mut config_maps = informers.custom.subscribe();
+    while let Ok(delta) = config_maps.try_recv() {
+        apply_custom_config(&delta, &custom);
+    }
+    let mut new_zone = Zone::new(&domain);
+    while let Ok(delta) = services.try_recv() {
+        apply_delta(&delta, |event, object| new_zone.apply_service(event, object));
+    }
+    while let Ok(delta) = slices.try_recv() {
+        apply_delta(&delta, |event, object| new_zone.apply_slice(event, object));
+    }
+    *zone.write() = new_zone;
+    synced_tx.send_replace(true);
+    loop {
+        tokio::select! {
+            Some(delta) = services.recv() => apply_delta(&delta, |event, object| zone.write().apply_service(event, object)),
+            Some(delta) = slices.recv() => apply_delta(&delta, |event, object| zone.write().apply_slice(event, object)),
+            Some(delta) = config_maps.recv() => apply_custom_config(&delta, &custom),
+            else => return,
+        }
+    }
+}
+
+fn apply_custom_config(delta: &Delta, custom: &ArcSwap<CustomConfig>) {
+    let parsed = delta.new.as_ref().map(|item| item.object.deserialize::<ConfigMap>()).transpose();
+    let (parsed, problems) = match parsed {
+        Ok(map) => CustomConfig::parse(&map.and_then(|m| m.data).unwrap_or_default()),
+        Err(e) => (CustomConfig::default(), vec![e.to_string()]),
+    };
+    for problem in problems {
+        tracing::warn!(config_map = CUSTOM_CONFIG_MAP.1, "ignoring a part of the DNS settings: {problem}");
+    }
+    custom.store(Arc::new(parsed));
+}
+
+#[derive(Deserialize)]
+struct ConfigMap {
+    data: Option<BTreeMap<String, String>>,
+}

@@ -1,0 +1,25 @@
+//! Runs a node's Ingress proxy or DNS server, in a process that the agent has started.
+
+use anyhow::{Context, Result};
+use kybern_node_daemons::COMMAND;
+use kybern_node_daemons::daemon::Daemon;
+use kybern_support::runtime::AsyncRuntime;
+use kybern_support::telemetry::{self, TelemetryConfig};
+use std::time::Duration;
+
+/// Runs a daemon if the command line asks for one.
+pub fn run_if_requested() -> Option<Result<()>> {
+    (std::env::args_os().nth(1)? == COMMAND).then(run)
+}
+
+fn run() -> Result<()> {
+    let telemetry = telemetry::start("kybern-node-daemon", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
+    let daemon = Daemon::start().context("cannot start a node daemon")?;
+    kybern_authn::tls::provider().as_ref().clone().install_default().ok();
+    let (runtime, log_level) = (AsyncRuntime::multi_thread(daemon.threads)?, telemetry.log_level.clone());
+    let run = daemon.run(Box::new(move |is_debug| log_level.set_debug(is_debug)));
+    let result = runtime.block_on(kybern_supervise::catch_panic("node-daemon", run));
+    // A name lookup must not delay the exit.
+    runtime.shutdown_timeout(Duration::ZERO);
+    Ok(result.context("a node daemon has panicked")??)
+}
