@@ -19,7 +19,7 @@ shift
 . "$here/cluster.sh"
 
 # No scenario depends on another. Those that change a guest for good, or need the second one, come last.
-scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs containerd-2 node-settings
+scenarios=(units deployment agent-restart daemons cgroupfs reservations apparmor crun swap nfs containerd-2 node-settings
   reboot power-cut systemd-driver upgrade wireguard purge)
 # The image for another architecture lacks the packages that the others need.
 [ "$VM_ARCH" = "$(architecture)" ] || scenarios=(deployment)

@@ -15,6 +15,7 @@ mod manifests;
 mod namespace;
 mod process;
 mod signer;
+mod traffic;
 mod wait;
 
 pub use client_ip::{
@@ -31,6 +32,7 @@ pub use manifests::{shell_pod, web_deployment};
 pub use namespace::Namespace;
 pub use process::Process;
 pub use signer::Signer;
+pub use traffic::Site;
 pub use wait::{DEFAULT_TIMEOUT, ensure, eventually, eventually_within};
 
 /// Splits a row of a kubectl table into cells. Columns are at least two spaces apart.
