@@ -77,7 +77,7 @@ pub enum Case {
     Identity,
     /// Services, DNS, Ingress and pod traffic, compared with plain network links and direct requests to the backend
     Network,
-    /// Only the last part of `network`: Gateways, compared with Traefik
+    /// Only the last part of `network`: Gateways, compared with nginx and Traefik
     Gateway,
     /// Ten times as many clients as the API has capacity for, and the effect on node Leases and leader election
     Overload,

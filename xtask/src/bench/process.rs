@@ -1,4 +1,4 @@
-//! Reads the memory and CPU usage of the cluster's processes.
+//! Reads the memory and CPU usage of the cluster's processes. The figures of a process include its [`workers`].
 
 use super::cluster::Cluster;
 use super::memory_cgroup::MemoryCgroup;
@@ -31,9 +31,30 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 /// Clock ticks per second in /proc/PID/stat.
 const TICKS_PER_SECOND: f64 = 100.0;
 
+/// Returns the children that do a part of a process's work: an agent's proxy and DNS server, or the workers of nginx.
+pub(super) fn workers(pid: u32) -> Vec<u32> {
+    // Servers are measured during timed runs, and the search takes milliseconds.
+    let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    if command.split('\0').nth(1) != Some("agent") && !command.starts_with("nginx") {
+        return Vec::new();
+    }
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let is_child = |other: &u32| stat_fields(*other).get(1) == Some(&f64::from(pid));
+    let is_worker = |child: &u32| {
+        let command = std::fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
+        command.starts_with(b"kybern\0node-daemon\0") || command.starts_with(b"nginx: worker")
+    };
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).filter(is_worker).collect()
+}
+
+/// Returns the anonymous memory of a process's workers. They share their code with it.
+pub(super) fn workers_anonymous_mb(pid: u32) -> f64 {
+    workers(pid).into_iter().filter_map(|worker| status_kb(worker, "RssAnon:")).sum::<f64>() / 1024.0
+}
+
 /// Returns the resident memory of a process.
 pub(crate) fn rss_mb(pid: u32) -> f64 {
-    status_kb(pid, "VmRSS:").unwrap_or(0.0) / 1024.0
+    status_kb(pid, "VmRSS:").unwrap_or(0.0) / 1024.0 + workers_anonymous_mb(pid)
 }
 
 /// Returns the highest resident memory of a process since its start, or since [`reset_peak_rss`].
@@ -48,7 +69,8 @@ pub(super) fn reset_peak_rss(pid: u32) -> Result<()> {
 
 /// Returns the anonymous resident memory of a process in bytes, which excludes its code and other mapped files.
 pub(crate) fn anonymous_bytes(pid: u32) -> Result<f64> {
-    Ok(status_kb(pid, "RssAnon:").with_context(|| format!("the memory of process {pid}"))? * 1024.0)
+    let own_kb = status_kb(pid, "RssAnon:").with_context(|| format!("the memory of process {pid}"))?;
+    Ok((own_kb + workers_anonymous_mb(pid) * 1024.0) * 1024.0)
 }
 
 /// Returns the resident memory of a process, with each shared page divided among the processes that map it.
@@ -70,6 +92,7 @@ fn field_kb(pid: u32, file: &str, field: &str) -> Option<f64> {
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     let cpu_time = ClockId::pid_cpu_clock_id(Pid::from_raw(pid as i32)).and_then(ClockId::now);
     cpu_time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
+        + workers(pid).into_iter().map(cpu_seconds).sum::<f64>()
 }
 
 /// Returns the seconds since the start of a process.

@@ -4,10 +4,13 @@
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
 use super::load::{self, LISTED_PODS, LoadTest, PODS_PATH};
-use super::{extend, lists, network, rollout, scale, store, watches};
-use anyhow::Result;
+use super::{extend, lists, network, process, rollout, scale, store, watches};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +37,32 @@ pub(crate) fn run() -> Result<()> {
     runtime.block_on(scale::train(&api, SIMULATED_NODES, SCHEDULED_PODS))?;
     // A process writes its counts when it exits, but not when it is killed.
     drop(hollow_nodes);
+    if let Some(pattern) = std::env::var_os("LLVM_PROFILE_FILE") {
+        let counts = Path::new(&pattern).parent().context("the directory of the counts")?;
+        for daemon in cluster.processes()?.into_iter().flat_map(|(_, pid)| process::workers(pid)) {
+            collect_counts(daemon, counts)?;
+        }
+    }
     cluster.stop()
+}
+
+/// Makes a node's proxy or DNS server exit, and fetches its counts from below its own root directory.
+fn collect_counts(daemon: u32, counts: &Path) -> Result<()> {
+    let (root_link, file) = (format!("/proc/{daemon}/root"), format!("{daemon}.profraw"));
+    let root = std::fs::read_link(&root_link)?;
+    let inner_counts = root.join(counts.strip_prefix("/")?);
+    std::fs::create_dir_all(&inner_counts)?;
+    std::fs::set_permissions(&inner_counts, std::fs::Permissions::from_mode(0o777))?;
+    let mut control = std::os::unix::net::UnixStream::connect(root.with_file_name(format!("{daemon}.sock")))?;
+    control.write_all(b"\0\0\0\x07\"Drain\"")?;
+    let has_exited = (0..1200).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        !Path::new(&root_link).exists()
+    });
+    ensure!(has_exited, "process {daemon} does not exit");
+    std::fs::copy(inner_counts.join(&file), counts.join(&file))
+        .with_context(|| format!("the counts of process {daemon}"))?;
+    Ok(())
 }
 
 async fn send_requests(cluster: &Cluster, api: &ApiClient) -> Result<()> {

@@ -16,20 +16,16 @@ const CHANGES: usize = 30;
 const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Clients reconnect, so that they meet new certificates.
 const REQUESTS_PER_CONNECTION: usize = 100;
-const ROUTES_FOR_DELAY: usize = 3_000;
-const ROUTES_FOR_MEMORY: usize = 5_000;
+const ROUTES: usize = 5_000;
 
 pub(super) async fn run(site: &Site<'_>) -> Result<()> {
     let memory_before = anonymous_mb(site.pid)?;
     measure_failures(site).await?;
     measure_delay(site, 1).await?;
-    if !add_routes(site, 0..ROUTES_FOR_DELAY).await? {
-        return Ok(());
-    }
-    measure_delay(site, ROUTES_FOR_DELAY).await?;
-    if add_routes(site, ROUTES_FOR_DELAY..ROUTES_FOR_MEMORY).await? {
+    if add_routes(site, 0..ROUTES).await? {
         let mb = anonymous_mb(site.pid)? - memory_before;
-        print_row(&format!("the proxy's memory for {ROUTES_FOR_MEMORY} routes"), format!("{mb:.0} MB"), "<= 40 MB");
+        print_row(&format!("the proxy's memory for {ROUTES} routes"), format!("{mb:.0} MB"), "<= 40 MB");
+        measure_delay(site, ROUTES).await?;
     }
     Ok(())
 }
@@ -89,7 +85,7 @@ async fn measure_delay(site: &Site<'_>, existing: usize) -> Result<()> {
         tokio::time::sleep(CHANGE_INTERVAL).await;
     }
     let slowest = delays.iter().copied().fold(0.0, f64::max);
-    print_row(&label, format!("{:.1} ms", median(delays)), &format!("<= 30 ms (slowest {slowest:.1} ms)"));
+    print_row(&label, format!("{:.1} ms", median(delays)), &format!("<= 10 ms (slowest {slowest:.1} ms)"));
     for ((process, before), after) in ["proxy", "server"].into_iter().zip(cpu_before).zip(cpu_seconds()?) {
         let ms = (after - before) * 1e3 / CHANGES as f64;
         print_row(&format!("  CPU time of the {process} per route"), format!("{ms:.1} ms"), "");

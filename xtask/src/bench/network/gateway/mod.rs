@@ -1,16 +1,18 @@
-//! Measures Gateways. The reference is Traefik, which runs on the same node and gets the same objects from the same API
-//! server.
+//! Measures Gateways. The references run on the same node: nginx, and Traefik, which gets the same objects from the
+//! same API server.
 
 mod changes;
+mod neighbour;
+mod nginx;
 mod site;
+mod throughput;
 
-use super::ingress::measure_proxy;
-use super::speed::{ROUNDS, SYNC_WAIT};
+use super::speed::SYNC_WAIT;
 use super::testbed::Testbed;
 use super::{ChildGuard, start_web_server};
 use crate::bench::client::ApiClient;
 use crate::bench::cluster::Cluster;
-use crate::bench::{median_of, print_row, process};
+use crate::bench::{print_row, process};
 use anyhow::Result;
 use site::{Proxy, Site};
 use std::path::Path;
@@ -40,7 +42,8 @@ pub(crate) async fn run(traefik: Option<&Path>) -> Result<()> {
     let unused_mb = idle_memory_mb(&[])? - idle_memory_mb(&["--server-arg=--disable=gateway"])?;
     print_row("memory of a server and an agent for the feature", format!("{unused_mb:.1} MB"), "<= 3 MB");
     println!("\nGateway API, one route");
-    measure_throughput(&proxies).await?;
+    throughput::run(&proxies).await?;
+    neighbour::run(&Site::create(&Setup::create().await?, Proxy::Kybern).await?).await?;
     // Each proxy watches all routes, so they need separate clusters.
     for proxy in proxies {
         println!("\nGateway API, changes and many routes: {}", proxy.name());
@@ -57,29 +60,4 @@ fn idle_memory_mb(cluster_args: &[&str]) -> Result<f64> {
     let cluster = Cluster::create_with(1, 1, cluster_args)?;
     std::thread::sleep(SYNC_WAIT);
     cluster.processes()?.into_iter().map(|(_, pid)| anonymous_mb(pid)).sum()
-}
-
-/// Measures requests over plain HTTP. The proxies take turns.
-async fn measure_throughput(proxies: &[Proxy<'_>]) -> Result<()> {
-    let (setup, mut sites) = (Setup::create().await?, Vec::new());
-    for proxy in proxies {
-        sites.push((Site::create(&setup, *proxy).await?, Vec::new()));
-    }
-    for _ in 0..ROUNDS {
-        for (site, runs) in &mut sites {
-            runs.push(measure_proxy(&setup.cluster, &site.http_address(), site.pid)?);
-        }
-    }
-    let mut rates = Vec::new();
-    for (site, runs) in &sites {
-        let (rate, cpu_us) = (median_of(runs, |run| run.rate), median_of(runs, |run| run.cpu_us));
-        print_row(&format!("pages through {}", site.proxy.name()), format!("{rate:.0}/s"), "");
-        print_row("  CPU time of the proxy per request", format!("{cpu_us:.1} us"), "");
-        rates.push(rate);
-    }
-    match rates[..] {
-        [own, traefik] => print_row("relative to Traefik", format!("{:.1}x", own / traefik), ">= 1.5x"),
-        _ => print_row("relative to Traefik", "not measured", "pass --traefik PATH"),
-    }
-    Ok(())
 }

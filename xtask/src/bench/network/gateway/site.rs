@@ -37,7 +37,7 @@ impl Proxy<'_> {
     }
 
     /// Returns the ports for HTTP and HTTPS.
-    fn ports(self) -> (u16, u16) {
+    pub(super) fn ports(self) -> (u16, u16) {
         match self {
             Self::Kybern => (80, 443),
             Self::Traefik(_) => (8000, 8443),
@@ -48,11 +48,11 @@ impl Proxy<'_> {
 pub(super) struct Site<'a> {
     pub(super) setup: &'a Setup,
     pub(super) proxy: Proxy<'a>,
-    /// The proxy's process ID.
+    /// The process ID of Traefik, or of the agent that has started the proxy.
     pub(super) pid: u32,
     _traefik: Option<ChildGuard>,
-    certificates: [CertifiedKey<KeyPair>; 2],
-    tls: Arc<rustls::ClientConfig>,
+    pub(super) certificates: [CertifiedKey<KeyPair>; 2],
+    pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
 impl<'a> Site<'a> {
@@ -77,10 +77,6 @@ impl<'a> Site<'a> {
         site.set_variant(&mut api, 0).await?;
         site.wait_for_route(PAGE).await.with_context(|| format!("{name} does not serve its first route"))?;
         Ok(site)
-    }
-
-    pub(super) fn http_address(&self) -> String {
-        format!("{}:{}", node_address(&self.setup.cluster), self.proxy.ports().0)
     }
 
     /// Connects to the HTTPS listener.
@@ -139,7 +135,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
-async fn apply(api: &mut Connection, collection: &str, object: Value) -> Result<()> {
+pub(super) async fn apply(api: &mut Connection, collection: &str, object: Value) -> Result<()> {
     let path = format!("{collection}/{}?fieldManager=bench", object["metadata"]["name"].as_str().context("a name")?);
     api.call_and_discard("PATCH", &path, "application/apply-patch+yaml", object.to_string().into()).await
 }
