@@ -61,8 +61,13 @@ pub(super) async fn start(kind: Kind, dir: &Path, identity: &str) -> io::Result<
     command.env_clear().env(IDENTITY_VARIABLE, identity);
     command.envs(LOG_VARIABLES.iter().chain(&OTHER_VARIABLES).filter_map(|name| Some((name, std::env::var_os(name)?))));
     let mut child = command.spawn()?;
+    let (give_up, gave_up) = tokio::sync::oneshot::channel::<()>();
     let socket = dir.join(control_socket_name(child.id().unwrap_or_default()));
     let exit = tokio::spawn(async move {
+        tokio::select! {
+            _ = child.wait() => {}
+            Ok(()) = gave_up => _ = child.start_kill(),
+        }
         if let Ok(status) = child.wait().await
             && !status.success()
         {
@@ -76,6 +81,7 @@ pub(super) async fn start(kind: Kind, dir: &Path, identity: &str) -> io::Result<
             return Ok(process);
         }
     }
+    _ = give_up.send(());
     Err(io::Error::other("its process did not start"))
 }
 

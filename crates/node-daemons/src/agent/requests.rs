@@ -22,6 +22,8 @@ use tokio::task::JoinSet;
 
 /// Maximum number of open requests. It is twice the number of watches that a server allows on one connection.
 const MAX_REQUESTS: usize = 8192;
+/// A daemon that falls this many changes behind has to list again.
+const MAX_BACKLOG: usize = 20_000;
 
 /// The reason why a request has failed.
 struct Failure(Reason, String);
@@ -123,7 +125,9 @@ async fn mirror(channel: &mut Channel, informer: &Informer, only_name: Option<&s
         send_object(channel, &item.object, false).await?;
     }
     channel.send(&Reply::Listed { revision, continues: true }).await?;
-    while let Some(Some(delta)) = unless_closed(channel, deltas.recv()).await {
+    while deltas.len() < MAX_BACKLOG
+        && let Some(Some(delta)) = unless_closed(channel, deltas.recv()).await
+    {
         if let Some(item) = delta.latest().filter(|item| is_visible(&item.object)) {
             send_object(channel, &item.object, delta.new.is_none()).await?;
         }
