@@ -11,7 +11,7 @@ cases:
     want:
       - create: persistentvolumes
         object:
-          metadata: {name: pvc-c, annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}
+          metadata: {name: pvc-c, annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1, local-path.kybern.io/used: "false"}}
           spec:
             accessModes: [ReadWriteOnce]
             capacity: {storage: 5Gi}
@@ -21,6 +21,35 @@ cases:
             persistentVolumeReclaimPolicy: Delete
             storageClassName: local-path
             volumeMode: Filesystem
+  - name: a volume is used once a pod that mounts it has a container
+    key: first-use shop/db
+    objects: &in_use
+      - {kind: PersistentVolumeClaim, metadata: {name: db, namespace: shop, uid: d}, spec: {volumeName: pvc-d}}
+      - kind: PersistentVolume
+        metadata: {name: pvc-d, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}
+        spec: {claimRef: {namespace: shop, name: db, uid: d}}
+      - kind: Pod
+        metadata: {name: p, namespace: shop, uid: p}
+        spec:
+          volumes: [{name: v, persistentVolumeClaim: {claimName: db}}]
+          containers: [{name: c, volumeMounts: [{name: v, mountPath: /v}]}]
+        status: {containerStatuses: [{name: c, containerID: "containerd://1"}]}
+    want: [{patch: persistentvolumes pvc-d, with: {metadata: {annotations: {local-path.kybern.io/used: "true"}}}}]
+  - name: a pod without containers has not used its volume
+    key: first-use shop/db
+    objects: *in_use
+    with: {Pod p: {status: {containerStatuses: [{name: c}]}}}
+    want: []
+  - name: a volume that no container mounts stays unused
+    key: first-use shop/db
+    objects: *in_use
+    with: {Pod p: {spec: {containers: [{name: c}]}}}
+    want: []
+  - name: the first use is recorded once
+    key: first-use shop/db
+    objects: *in_use
+    with: {PersistentVolume pvc-d: {metadata: {annotations: {local-path.kybern.io/used: "true"}}}}
+    want: []
   - name: no volume is created before the scheduler has selected a node
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: null}}}}

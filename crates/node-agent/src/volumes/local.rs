@@ -8,7 +8,7 @@ use super::volume_type::{BoundVolume, PodVolume, VolumeType};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::unmount_inside;
-use k8s_openapi::api::core::v1::{LocalVolumeSource, Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{LocalVolumeSource, Node, PersistentVolume, Pod};
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
@@ -24,6 +24,8 @@ pub const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
 /// The PersistentVolume annotation that names the node on which the volume is stored.
 const NODE_ANNOTATION: &str = "kybern.io/node";
+/// The PersistentVolume annotation that the provisioner changes from `false` to `true` once a container has run with it.
+const USED_ANNOTATION: &str = "local-path.kybern.io/used";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONER: &str = "kybern.io/local-path";
 
@@ -48,15 +50,37 @@ impl VolumeType for LocalVolume {
     ) -> Result<Option<PathBuf>> {
         let Some(source) = &bound.spec.local else { return Ok(None) };
         let node = context.pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or_default();
-        let path = resolve_path(target.paths, bound.volume, source, node)?;
+        // The volume is read once per pod, so it does not show this pod's own use. The link below does.
+        let is_first_use = !target.dir.is_symlink() && is_unused(bound.volume, context.pod);
+        let path = resolve_path(target.paths, bound.volume, source, node, is_first_use)?;
         // This also creates a link in the pod's directory, which records that the fsGroup has been applied.
         ownership::apply_fs_group(&path, target.dir, &target.paths.pods(), bound.fs_group).await?;
         Ok(Some(path))
     }
 }
 
-/// Returns the directory of a volume. The directory of a provisioned volume is created on first use.
-fn resolve_path(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource, node: &str) -> Result<PathBuf> {
+/// Returns true if no container has run with a provisioned volume. Older servers do not record that. Their volumes
+/// count as unused only for the pod that has caused the provisioning, until that pod starts.
+fn is_unused(volume: &PersistentVolume, pod: &Pod) -> bool {
+    if let Some(used) = volume.metadata.annotations.as_ref().and_then(|all| all.get(USED_ANNOTATION)) {
+        return used == "false";
+    }
+    // A volume that was restored from a manifest may be newer than its pod too, but its claim has another UID.
+    let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref());
+    claim_uid.map(|uid| format!("pvc-{uid}")) == volume.metadata.name
+        && pod.metadata.creation_timestamp <= volume.metadata.creation_timestamp
+        && pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
+}
+
+/// Returns the directory of a volume. That of a provisioned volume is created at its first use, and never again: an
+/// application would take an empty directory for a new installation.
+fn resolve_path(
+    paths: &Paths,
+    volume: &PersistentVolume,
+    source: &LocalVolumeSource,
+    node: &str,
+    is_first_use: bool,
+) -> Result<PathBuf> {
     let path = PathBuf::from(&source.path);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let annotation = |key: &str| volume.metadata.annotations.as_ref().and_then(|a| a.get(key)).map(String::as_str);
@@ -66,12 +90,25 @@ fn resolve_path(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSo
         )));
     }
     match volume_dir(paths, name).filter(|_| annotation(PROVISIONED_BY) == Some(PROVISIONER)) {
-        Some(dir) if dir == path => ownership::create_shared_dir(&path, None)?,
+        Some(dir) if dir == path && is_first_use => create_durable_dir(&path)?,
         // The node's storage directory was copied or moved, but the path in a PersistentVolume cannot change.
         Some(dir) if path.ends_with(Path::new("storage").join(name)) && dir.is_dir() => return Ok(dir),
+        Some(_) if !path.exists() => {
+            return Err(Error::Setup(format!(
+                "path {path:?} does not exist: the volume's files are missing on node {node}; \
+                 mount their disk or restore them, or create the directory with mode 777 to start empty"
+            )));
+        }
         _ => {}
     }
     if path.exists() { Ok(path) } else { Err(Error::Setup(format!("path {:?} does not exist", source.path))) }
+}
+
+/// Creates a volume's directory, and the storage directory if needed, so that both survive a power cut.
+fn create_durable_dir(dir: &Path) -> Result<()> {
+    ownership::create_shared_dir(dir, None)?;
+    let sync = |path: &Path| std::fs::File::open(path)?.sync_all();
+    dir.ancestors().take(3).try_for_each(sync).map_err(Error::file("sync", dir))
 }
 
 /// Returns the directory of a provisioned volume, or `None` if the name would escape the storage directory.
@@ -185,10 +222,10 @@ mod tests {
         let paths = Paths::new(dir.path(), dir.path());
         let provisioned_dir = paths.local_volumes().join("pvc-1");
         let (persistent_volume, source) = volume(&provisioned_dir, PROVISIONER);
-        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1").unwrap(), provisioned_dir);
+        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1", true).unwrap(), provisioned_dir);
         assert_eq!(std::fs::metadata(&provisioned_dir).unwrap().permissions().mode() & 0o7777, 0o777);
         assert!(
-            resolve_path(&paths, &persistent_volume, &source, "n2")
+            resolve_path(&paths, &persistent_volume, &source, "n2", true)
                 .unwrap_err()
                 .to_string()
                 .contains("NodeAffinity check failed")
@@ -197,14 +234,14 @@ mod tests {
         let elsewhere = dir.path().join("elsewhere");
         let (persistent_volume, source) = volume(&elsewhere, PROVISIONER);
         assert!(
-            resolve_path(&paths, &persistent_volume, &source, "n1")
+            resolve_path(&paths, &persistent_volume, &source, "n1", true)
                 .unwrap_err()
                 .to_string()
-                .ends_with("does not exist")
+                .contains("does not exist")
         );
         let (persistent_volume, source) = volume(&elsewhere, "by-hand");
         std::fs::create_dir(&elsewhere).unwrap();
-        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1").unwrap(), elsewhere);
+        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1", true).unwrap(), elsewhere);
     }
 
     #[test]
@@ -250,5 +287,31 @@ mod tests {
         }
         assert_eq!(api.writes(), 2, "the Node was created and changed once");
         assert_eq!(std::fs::read_dir(paths.local_volumes()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_directory_of_a_used_volume_is_never_created() {
+        let (before, after) = ("2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z");
+        for (case, used, claim_uid, pod_created, phase, is_created) in [
+            ("new", Some("false"), "1", after, "Pending", true),
+            ("used", Some("true"), "1", before, "Pending", false),
+            ("new, from an older server", None, "1", before, "Pending", true),
+            ("old, with its first pod", None, "1", before, "Running", false),
+            ("old, with a later pod", None, "1", after, "Pending", false),
+            ("old, restored from a manifest", None, "2", before, "Pending", false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let paths = Paths::new(dir.path(), dir.path());
+            let (mut volume, source) = volume(&paths.local_volumes().join("pvc-1"), PROVISIONER);
+            let annotation = used.map(|used| (USED_ANNOTATION.to_owned(), used.to_owned()));
+            volume.metadata.annotations.get_or_insert_default().extend(annotation);
+            volume.metadata.creation_timestamp = kybern_json::from_value(json!("2026-01-02T00:00:00Z")).unwrap();
+            volume.spec = kybern_json::from_value(json!({"claimRef": {"uid": claim_uid}})).unwrap();
+            let pod = json!({"metadata": {"creationTimestamp": pod_created}, "status": {"phase": phase}});
+            let is_first_use = is_unused(&volume, &kybern_json::from_value(pod).unwrap());
+            let result = resolve_path(&paths, &volume, &source, "n1", is_first_use);
+            assert_eq!(Path::new(&source.path).exists(), is_created, "{case}");
+            assert_eq!(result.is_err_and(|e| e.to_string().contains("files are missing")), !is_created, "{case}");
+        }
     }
 }

@@ -1,14 +1,16 @@
 //! Provisions each volume on the local disk of the node that the scheduler has selected.
 //!
 //! Each node has an annotation with the directory that holds its volumes. The node creates a volume's subdirectory when
-//! a pod first uses the volume. For the removal of volumes, see [`super::reclaim`].
+//! a pod first uses the volume ([`super::first_use`]). For the removal of volumes, see [`super::reclaim`].
 
 use super::extracts::{ClaimExtract, PROVISIONED_BY, SELECTED_NODE, StorageClassExtract, VolumeExtract};
+use super::first_use::{self, USED_ANNOTATION};
 use super::reclaim::{self, NODE_ANNOTATION};
 use super::{VOLUME_KEY_KIND, merge_patch};
+use crate::indexes::PODS_BY_CLAIM;
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
+    PersistentVolumeClaim, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -47,6 +49,7 @@ pub(crate) fn def() -> ControllerDef {
             }),
             Watch::read_only::<StorageClass>(),
             Watch::mapped::<Node>(keys_for_node),
+            Watch::mapped::<Pod>(first_use::keys_for_pod).indexed(PODS_BY_CLAIM),
         ],
         writes: vec![
             Access::to::<PersistentVolume>(&["create", "delete", "patch"]),
@@ -56,9 +59,11 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 4,
-        plan: Arc::new(
-            |context, key| if key.kind == VOLUME_KEY_KIND { reclaim::plan(context, key) } else { plan(context, key) },
-        ),
+        plan: Arc::new(|context, key| match key.kind.as_str() {
+            VOLUME_KEY_KIND => reclaim::plan(context, key),
+            first_use::KEY_KIND => first_use::plan(context.view, key),
+            _ => plan(context, key),
+        }),
     }
 }
 
@@ -218,7 +223,11 @@ fn new_volume(
         }]),
         ..NodeSelectorTerm::default()
     };
-    let annotations = [(PROVISIONED_BY, PROVISIONER.to_owned()), (NODE_ANNOTATION, location.node)];
+    let annotations = [
+        (PROVISIONED_BY, PROVISIONER.to_owned()),
+        (NODE_ANNOTATION, location.node),
+        (USED_ANNOTATION, "false".to_owned()),
+    ];
     PersistentVolume {
         metadata: ObjectMeta {
             annotations: Some(annotations.map(|(k, v)| (k.to_owned(), v)).into()),

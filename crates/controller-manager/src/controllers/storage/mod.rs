@@ -4,6 +4,7 @@ mod claims;
 mod ephemeral;
 mod expansion;
 mod extracts;
+mod first_use;
 mod in_tree;
 mod local_path;
 mod protection;
