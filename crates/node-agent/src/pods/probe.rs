@@ -18,6 +18,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+/// How long a container must run before it is probed or counts as ready. Otherwise, a version that crashes at start
+/// would be ready for a moment, which is enough for a rollout to replace the working pods. The kubelet has the same
+/// effect, because it looks for new containers once a second.
+const MIN_UPTIME: Duration = Duration::from_secs(1);
+
 /// Runs the probes of a container.
 pub struct ProbeWorker {
     /// The container runtime.
@@ -58,12 +63,17 @@ fn expand_command(action: &ExecAction, container: &Container) -> ExecAction {
     ExecAction { command: Some(action.command.iter().flatten().map(|word| expand(word, lookup)).collect()) }
 }
 
-/// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either. This
-/// lets the first status report include these flags.
-pub(super) fn set_flags_that_need_no_probe(container: &Container, id: &str, flags: &mut ContainerFlags) {
+/// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either and
+/// has run for long enough. This lets the first status report include these flags.
+pub(super) fn set_flags_that_need_no_probe(
+    container: &Container,
+    id: &str,
+    uptime: Duration,
+    flags: &mut ContainerFlags,
+) {
     if container.startup_probe.is_none() {
         flags.started.insert(id.to_owned());
-        if container.readiness_probe.is_none() {
+        if container.readiness_probe.is_none() && uptime >= MIN_UPTIME {
             flags.ready.insert(id.to_owned());
         }
     }
@@ -167,7 +177,7 @@ impl ProbeWorker {
     /// requests.
     async fn repeat_probe(&self, probe_type: &str, probe: &Probe, mut is_done: impl FnMut(u32, u32) -> bool) {
         let delay = Duration::from_secs(probe.initial_delay_seconds.map_or(0, |s| s.max(0).unsigned_abs().into()));
-        tokio::time::sleep_until(self.started_at + delay).await;
+        tokio::time::sleep_until(self.started_at + delay.max(MIN_UPTIME)).await;
         let mut ticks = tokio::time::interval(positive_seconds_or(probe.period_seconds, 10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut successes, mut failures) = (0u32, 0u32);
@@ -214,7 +224,10 @@ impl ProbeWorker {
     }
 
     async fn run_readiness_probe(&self, probe: Option<&Probe>) {
-        let Some(probe) = probe else { return self.update_flags(|flags, id| flags.ready.insert(id)) };
+        let Some(probe) = probe else {
+            tokio::time::sleep_until(self.started_at + MIN_UPTIME).await;
+            return self.update_flags(|flags, id| flags.ready.insert(id));
+        };
         let (success_threshold, failure_threshold) =
             (threshold_or(probe.success_threshold, 1), threshold_or(probe.failure_threshold, 3));
         let mut ready = self.has_flag(|flags| &flags.ready);
@@ -442,7 +455,7 @@ mod tests {
         let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
         let (worker, _, _) = probe_worker(&fake, json!({"name": "a", "env": env, "readinessProbe": probe}));
         let task = tokio::spawn(worker.run());
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(MIN_UPTIME * 2).await;
         assert_eq!(fake.state.lock().calls, ["ExecSync c1 x 2 $(B) $(A)"]);
         task.abort();
     }

@@ -481,6 +481,7 @@ pub(super) fn start_probes(
     let Some((container, container_type)) = spec::find_container(&spec, name) else { return };
     let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
     let needs_post_start_hook = is_new && has_hook;
+    let started_at = started_at(worker, observed, id);
     {
         let mut flags = worker.flags.lock();
         if !is_new && container_type != ContainerType::Ephemeral {
@@ -489,7 +490,7 @@ pub(super) fn start_probes(
         if needs_post_start_hook {
             flags.post_start_running.insert(id.to_owned());
         } else {
-            probe::set_flags_that_need_no_probe(&container, id, &mut flags);
+            probe::set_flags_that_need_no_probe(&container, id, started_at.elapsed(), &mut flags);
         }
     }
     let probe_worker = ProbeWorker {
@@ -501,7 +502,7 @@ pub(super) fn start_probes(
         metrics: worker.context.probe_metrics.clone(),
         involved_object: worker.container_event_object(pod, name),
         needs_post_start_hook,
-        started_at: started_at(worker, observed, id),
+        started_at,
     };
     worker.probe_tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));
 }

@@ -1,5 +1,7 @@
 //! Tests the pod workers with a fake runtime, an in-memory API and fake cgroups.
 
+mod over_time;
+
 use super::admission_checks::RuntimeFeatures;
 use super::*;
 use crate::cgroup::Cgroups;
@@ -38,6 +40,7 @@ struct TestNode {
     pods: Resource,
     runtime: Arc<FakeRuntime>,
     context: Arc<PodContext>,
+    clock: Arc<FixedClock>,
     manifests: watch::Sender<Vec<Object>>,
     pod_cidrs: watch::Sender<Option<kybern_api::net::ClusterCidrs>>,
     commands: mpsc::Sender<Command>,
@@ -92,7 +95,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         writer: writer.clone(),
         status_writer: writer.clone(),
         events: EventRecorder::start(writer.clone(), "n1", clock.clone(), Arc::new(SystemIdGenerator)),
-        clock,
+        clock: clock.clone(),
         services: informer("services"),
         node_pods: informer("pods"),
         capacity: Capacity::default(),
@@ -131,6 +134,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         pods,
         runtime,
         context,
+        clock,
         manifests,
         pod_cidrs,
         commands,

@@ -1,0 +1,28 @@
+//! Tests how pods react to crashes, clock jumps and changes that others make.
+
+use super::*;
+
+fn is_ready(node: &TestNode) -> bool {
+    node.status()["containerStatuses"][0]["ready"] == true
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_crashes_at_start_is_never_ready() {
+    for probe in [Value::Null, json!({"exec": {"command": ["true"]}})] {
+        let (node, mut pod) = (start_node(), pod());
+        pod["spec"]["restartPolicy"] = "Always".into();
+        pod["spec"]["containers"][0]["readinessProbe"] = probe;
+        let uid = node.create(&pod).await;
+        let runs_unready = || {
+            assert!(!is_ready(&node));
+            !node.running_containers(&uid).is_empty()
+        };
+        for _ in 0..2 {
+            wait_until("the container runs", runs_unready).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            assert!(runs_unready());
+            node.runtime.exit(&node.running_containers(&uid)[0], 1);
+        }
+        wait_until("the third start succeeds", || is_ready(&node)).await;
+    }
+}
