@@ -1,6 +1,7 @@
 //! Issues service account tokens, and publishes the discovery document and JWKS that are needed to verify them.
 
 use crate::error::{Error, Result};
+use crate::legacy_token::LegacyClaims;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jiff::{SignedDuration, Timestamp};
 use jsonwebtoken::jwk::Jwk;
@@ -14,9 +15,8 @@ pub const MIN_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 /// The maximum lifetime of a token. A longer requested lifetime is capped at this value.
 pub const MAX_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 
-/// The nominal lifetime of a token that is stored in a Secret. In practice, the token is valid until the Secret is
-/// deleted.
-const SECRET_TOKEN_LIFETIME: SignedDuration = SignedDuration::from_hours(100 * 365 * 24);
+/// The lifetime that the ServiceAccount admission plugin requests for the token that it mounts into every pod.
+const AUTOMOUNTED_LIFETIME: SignedDuration = SignedDuration::from_secs(3607);
 
 /// The object to which a token is bound.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,16 @@ pub struct KubernetesClaim {
     /// The node that the pod runs on, or the node to which the token is bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<BoundRef>,
+    /// The end of the requested lifetime in seconds since the epoch, if the issuer has extended it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnafter: Option<i64>,
+}
+
+impl KubernetesClaim {
+    /// Returns the service account's user name.
+    pub(crate) fn subject(&self) -> String {
+        format!("system:serviceaccount:{}:{}", self.namespace, self.serviceaccount.name)
+    }
 }
 
 /// The claims of a token. Times are in seconds since the epoch.
@@ -112,7 +122,7 @@ pub struct TokenSpec<'a> {
 pub struct IssuedToken {
     /// The JWT.
     pub token: String,
-    /// The expiration time.
+    /// The expiration time that the requester is told. An extended token stays valid for longer.
     pub expires: Timestamp,
     /// The token's ID for the audit log (`authentication.kubernetes.io/issued-credential-id: JTI=ID`).
     pub id: String,
@@ -210,50 +220,45 @@ impl Issuer {
     }
 
     /// Returns a signed token. Its lifetime is the requested one, limited to the range from [`MIN_LIFETIME`] to
-    /// [`MAX_LIFETIME`].
+    /// [`MAX_LIFETIME`]. As in Kubernetes, a pod's automounted token is extended to a year, because some clients read it
+    /// only once. It still ends with its pod.
     ///
     /// # Errors
     /// If signing fails.
     pub fn mint(&self, spec: &TokenSpec<'_>, ids: &dyn IdGenerator, now: Timestamp) -> Result<IssuedToken> {
         let lifetime = spec.lifetime.clamp(MIN_LIFETIME, MAX_LIFETIME);
-        self.sign(&TokenSpec { lifetime, ..spec.clone() }, ids, now)
+        let (issued_at, is_for_api) = (now.as_second(), spec.audiences.iter().all(|a| self.audiences.contains(a)));
+        let is_extended = lifetime == AUTOMOUNTED_LIFETIME && spec.claim.pod.is_some() && is_for_api;
+        let requested_end = issued_at.saturating_add(lifetime.as_secs());
+        let audiences = if spec.audiences.is_empty() { &self.audiences } else { spec.audiences };
+        let claims = Claims {
+            aud: Audiences::Many(audiences.to_vec()),
+            exp: if is_extended { issued_at.saturating_add(MAX_LIFETIME.as_secs()) } else { requested_end },
+            iat: issued_at,
+            iss: self.url.clone(),
+            jti: ids.uid(),
+            sub: spec.claim.subject(),
+            kubernetes: KubernetesClaim { warnafter: is_extended.then_some(requested_end), ..spec.claim.clone() },
+            nbf: issued_at,
+        };
+        let expires = Timestamp::from_second(requested_end).map_err(|e| Error::malformed("lifetime", e))?;
+        Ok(IssuedToken { token: self.sign(&claims)?, expires, id: claims.jti })
     }
 
     /// Returns a signed token to be stored in a Secret. It is valid until the Secret or the service account is deleted.
     ///
     /// # Errors
     /// If signing fails, or the claim is not bound to a Secret.
-    pub fn mint_for_secret(
-        &self,
-        claim: KubernetesClaim,
-        ids: &dyn IdGenerator,
-        now: Timestamp,
-    ) -> Result<IssuedToken> {
-        if claim.secret.is_none() {
-            return Err(Error::Refused("a token without expiration must be bound to a Secret".into()));
-        }
-        self.sign(&TokenSpec { claim, audiences: &[], lifetime: SECRET_TOKEN_LIFETIME }, ids, now)
+    pub fn mint_for_secret(&self, claim: KubernetesClaim, ids: &dyn IdGenerator, now: Timestamp) -> Result<String> {
+        let unbound = || Error::Refused("a token without expiration must be bound to a Secret".into());
+        self.sign(&LegacyClaims::new(claim, ids.uid(), now.as_second()).ok_or_else(unbound)?)
     }
 
-    fn sign(&self, spec: &TokenSpec<'_>, ids: &dyn IdGenerator, now: Timestamp) -> Result<IssuedToken> {
-        let (issued_at, lifetime) = (now.as_second(), spec.lifetime);
-        let audiences = if spec.audiences.is_empty() { &self.audiences } else { spec.audiences };
-        let claims = Claims {
-            aud: Audiences::Many(audiences.to_vec()),
-            exp: issued_at.saturating_add(lifetime.as_secs()),
-            iat: issued_at,
-            iss: self.url.clone(),
-            jti: ids.uid(),
-            sub: format!("system:serviceaccount:{}:{}", spec.claim.namespace, spec.claim.serviceaccount.name),
-            kubernetes: spec.claim.clone(),
-            nbf: issued_at,
-        };
+    fn sign(&self, claims: &impl Serialize) -> Result<String> {
         // `Issuer::new` rejects an empty list of keys.
         let key = &self.keys[0];
         let header = Header { kid: Some(key.id.clone()), typ: None, ..Header::new(key.algorithm) };
-        let token = jsonwebtoken::encode(&header, &claims, &key.signing_key).map_err(Error::Sign)?;
-        let expires = Timestamp::from_second(claims.exp).map_err(|e| Error::malformed("lifetime", e))?;
-        Ok(IssuedToken { token, expires, id: claims.jti })
+        jsonwebtoken::encode(&header, claims, &key.signing_key).map_err(Error::Sign)
     }
 
     /// Returns the JWKS document that is served at `/openid/v1/jwks`.

@@ -1,18 +1,23 @@
-//! Non-expiring tokens that Kubernetes wrote to Secrets of type `kubernetes.io/service-account-token`. Such tokens
-//! exist in clusters that were imported into Kybern. A token contains the name of its Secret, and is valid as long as
-//! that Secret contains the token.
+//! The non-expiring tokens in Secrets of type `kubernetes.io/service-account-token`. A token contains the name of its
+//! Secret, and is valid as long as that Secret contains the token.
 
 use crate::issuer::{Audiences, BoundRef, Claims, KubernetesClaim};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::environment::Lister;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The issuer of these tokens in all clusters.
 pub(crate) const ISSUER: &str = "kubernetes/serviceaccount";
 
 /// The claims of a token.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct LegacyClaims {
+    iss: String,
+    /// Kubernetes sets no ID. With an RSA key, a recreated Secret would then get the same token again.
+    #[serde(default)]
+    jti: String,
+    #[serde(default)]
+    iat: i64,
     sub: String,
     #[serde(rename = "kubernetes.io/serviceaccount/namespace")]
     namespace: String,
@@ -25,6 +30,14 @@ pub(crate) struct LegacyClaims {
 }
 
 impl LegacyClaims {
+    /// Returns the claims of a new token with this ID and time of issue, or `None` if `claim` names no Secret.
+    pub(crate) fn new(claim: KubernetesClaim, jti: String, iat: i64) -> Option<Self> {
+        let sub = claim.subject();
+        let BoundRef { name, uid } = claim.serviceaccount;
+        let (namespace, secret) = (claim.namespace, claim.secret?.name);
+        Some(Self { iss: ISSUER.to_owned(), jti, iat, sub, namespace, secret, name, uid })
+    }
+
     /// Converts the claims to the current format. `audiences` are the API server's audiences, which are the only ones
     /// that legacy tokens are valid for.
     pub(crate) fn into_claims(self, audiences: &[String]) -> Claims {
@@ -37,9 +50,9 @@ impl LegacyClaims {
         Claims {
             aud: Audiences::Many(audiences.to_vec()),
             exp: i64::MAX,
-            iat: 0,
+            iat: self.iat,
             iss: ISSUER.to_owned(),
-            jti: String::new(),
+            jti: self.jti,
             kubernetes,
             nbf: 0,
             sub: self.sub,

@@ -96,7 +96,7 @@ pub fn issue_secret_token(
         secret: Some(bound_ref(request.secret)),
         ..KubernetesClaim::default()
     };
-    issuer.mint_for_secret(claim, &SystemIdGenerator, now).map(|minted| minted.token).map_err(|e| e.to_string())
+    issuer.mint_for_secret(claim, &SystemIdGenerator, now).map_err(|e| e.to_string())
 }
 
 /// Returns the member metadata that identifies this machine.

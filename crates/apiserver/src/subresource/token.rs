@@ -65,6 +65,7 @@ pub(crate) async fn run(
         pod: None,
         secret: None,
         node: None,
+        warnafter: None,
     };
     add_bound_object(&server.storage, &auth, &request, &mut claim)?;
     let spec =

@@ -104,6 +104,7 @@ async fn unauthenticated_clients_share_read_barriers() {
         pod: None,
         secret: None,
         node: None,
+        warnafter: None,
     };
     let spec = TokenSpec { claim, audiences: &[], lifetime: jiff::SignedDuration::from_hours(1) };
     let forged_token = other_cluster

@@ -22,6 +22,7 @@ fn bound_claim() -> KubernetesClaim {
         pod: bound_ref("pod"),
         node: bound_ref("node"),
         secret: None,
+        warnafter: None,
     }
 }
 
@@ -94,7 +95,7 @@ fn bound_token_identifies_its_service_account_pod_and_node() {
 #[test]
 fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
     let cluster = cluster_with_bound_objects();
-    for (requested, lifetime) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
+    for (requested, lifetime) in [(1, 600), (600, 600), (3606, 3606), (10 * 365 * 86_400, 365 * 86_400)] {
         let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(requested));
         expect_user(cluster.authenticate_token(&token, lifetime - 1));
         assert!(
@@ -446,4 +447,37 @@ fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
     let token_with_other_uid = token("another-uid");
     store_in_secret(&token_with_other_uid);
     expect_not_found(cluster.authenticate_token(&token_with_other_uid, 1));
+}
+
+fn payload_of(token: &str) -> kybern_json::Value {
+    let encoded = token.split('.').nth(1).expect("a JWT");
+    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded).expect("base64");
+    kybern_json::from_slice(&bytes).expect("JSON")
+}
+
+#[test]
+fn only_the_automounted_token_is_extended_to_a_year() {
+    let cluster = cluster_with_bound_objects();
+    let (issuer, lifetime) = (&cluster.authentication.issuer, SignedDuration::from_secs(3607));
+    let spec = TokenSpec { claim: bound_claim(), audiences: &[], lifetime };
+    let minted = issuer.mint(&spec, &SystemIdGenerator, at(0)).expect("minted");
+    assert_eq!(minted.expires, at(3607), "nodes still renew it every hour");
+    assert_eq!(payload_of(&minted.token)["kubernetes.io"]["warnafter"].as_i64(), Some(START + 3607));
+    expect_user(cluster.authenticate_token(&minted.token, 364 * 86_400));
+    let without_pod = mint_with_claim(KubernetesClaim { pod: None, ..bound_claim() }, issuer, &[], lifetime);
+    for token in [without_pod, mint(issuer, &["vault".to_owned()], lifetime)] {
+        assert_eq!(payload_of(&token)["exp"].as_i64(), Some(START + 3607));
+    }
+}
+
+#[test]
+fn a_token_for_a_secret_has_the_legacy_claims() {
+    let cluster = cluster_with_bound_objects();
+    let claim = KubernetesClaim { secret: Some(BoundRef { name: "s".into(), uid: "s-uid".into() }), ..bound_claim() };
+    let token = cluster.authentication.issuer.mint_for_secret(claim, &SystemIdGenerator, at(0)).expect("minted");
+    assert_eq!(payload_of(&token)["kubernetes.io/serviceaccount/secret.name"], "s");
+    expect_not_found(cluster.authenticate_token(&token, 1));
+    let secret = kybern_json::json!({"data": {"token": base64::engine::general_purpose::STANDARD.encode(&token)}});
+    cluster.lister.put("secrets", "ns", "s", "s-uid", None, &secret.to_string());
+    assert_eq!(expect_user(cluster.authenticate_token(&token, 1)).name, "system:serviceaccount:ns:web");
 }

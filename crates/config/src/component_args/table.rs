@@ -182,6 +182,7 @@ const API_SERVER: &[Row] = &[
     ("max-mutating-requests-inflight", Fixed("200")),
     ("max-requests-inflight", Fixed("400")),
     ("request-timeout", Fixed("1m")),
+    ("service-account-extend-token-expiration", Fixed("true")),
     ("service-account-issuer api-audiences", Fixed("https://kubernetes.default.svc.cluster.local")),
     ("advertise-address", Instead("node-ip")),
     ("oidc-*", Instead("authentication-config")),
