@@ -34,5 +34,6 @@ pub mod stream;
 pub mod tail;
 pub mod teardown;
 pub mod volumes;
+mod wall_clock;
 
 pub use kybern_node_runtime::error;

@@ -129,9 +129,8 @@ impl KubeletApi {
         ca_changed: &Notify,
     ) {
         loop {
-            let remaining = credential.renew_at().duration_since(self.handlers.clock.now());
             tokio::select! {
-                () = tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default()) => {}
+                () = crate::wall_clock::sleep_until(&*self.handlers.clock, credential.renew_at()) => {}
                 () = ca_changed.notified() => {}
             }
             credential = self.request_certificate(sources).await;

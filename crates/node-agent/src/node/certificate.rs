@@ -372,11 +372,9 @@ impl CertificateManager {
         let mut renew_at = credential.renew_at();
         CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
         loop {
-            let remaining =
-                std::time::Duration::try_from(renew_at.duration_since(self.clock.now())).unwrap_or_default();
             let request = tokio::select! {
                 () = cancel.cancelled() => return,
-                () = tokio::time::sleep(remaining) => None,
+                () = crate::wall_clock::sleep_until(&*self.clock, renew_at) => None,
                 Some(request) = requests.recv() => Some(request),
             };
             let result = cancel

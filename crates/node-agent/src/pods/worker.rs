@@ -337,11 +337,10 @@ impl PodWorker {
     }
 
     fn sleep_until(&self, wake_at: Option<Timestamp>) -> impl Future<Output = ()> + use<> {
-        let remaining =
-            wake_at.map(|at| Duration::try_from(at.duration_since(self.context.clock.now())).unwrap_or_default());
+        let clock = self.context.clock.clone();
         async move {
-            match remaining {
-                Some(remaining) => tokio::time::sleep(remaining).await,
+            match wake_at {
+                Some(time) => crate::wall_clock::sleep_until(&*clock, time).await,
                 None => std::future::pending().await,
             }
         }

@@ -57,7 +57,8 @@ type TokenKey = (String, String, i64);
 /// Requests tokens and keeps them until they must be renewed.
 pub struct TokenManager {
     writer: Writer,
-    tokens: Mutex<HashMap<TokenKey, Token>>,
+    /// Each token with the time of its request. If the clock is set back further, the token is not valid yet.
+    tokens: Mutex<HashMap<TokenKey, (Timestamp, Token)>>,
 }
 
 impl TokenManager {
@@ -83,7 +84,9 @@ impl TokenManager {
         let lifetime = projection.expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS);
         let key = (uid, audience, lifetime);
         let cached = self.tokens.lock().get(&key).cloned();
-        if let Some(token) = cached.filter(|t| now < t.refresh_at) {
+        if let Some((_, token)) =
+            cached.filter(|(requested_at, token)| (*requested_at..token.refresh_at).contains(&now))
+        {
             return Ok(token);
         }
         let request = self.request_token(pod, &key, now);
@@ -94,7 +97,7 @@ impl TokenManager {
                 _ => Token { text, refresh_at: now + RETRY_DELAY, expires_at: now + RETRY_DELAY },
             },
         };
-        self.tokens.lock().insert(key, token.clone());
+        self.tokens.lock().insert(key, (now, token.clone()));
         Ok(token)
     }
 
@@ -139,5 +142,8 @@ mod tests {
         let token = get("a", Some("last".into())).await.unwrap();
         assert_eq!((token.text.as_str(), token.refresh_at), ("last", now + RETRY_DELAY));
         assert!(get("b", None).await.is_err());
+        let projection = ServiceAccountTokenProjection { audience: Some("a".into()), ..Default::default() };
+        assert!(tokens.get(&Pod::default(), &projection, None, now).await.is_ok(), "it is cached");
+        assert!(tokens.get(&Pod::default(), &projection, None, now - MAX_AGE).await.is_err(), "the clock was set back");
     }
 }

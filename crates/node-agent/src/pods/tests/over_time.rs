@@ -26,3 +26,14 @@ async fn a_container_that_crashes_at_start_is_never_ready() {
         wait_until("the third start succeeds", || is_ready(&node)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_follows_the_wall_clock_after_a_suspend() {
+    let (node, mut pod) = (start_node(), pod());
+    pod["spec"]["activeDeadlineSeconds"] = 3600.into();
+    node.create(&pod).await;
+    wait_until("the pod is ready", || is_ready(&node)).await;
+    tokio::time::sleep(RELIST_INTERVAL * 3).await;
+    node.clock.advance(Duration::from_secs(7200));
+    wait_until("the deadline has passed", || node.status()["reason"] == "DeadlineExceeded").await;
+}
