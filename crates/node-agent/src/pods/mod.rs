@@ -59,7 +59,7 @@ use crate::events::InvolvedObject;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Item, NamespacedName};
 use kybern_client::write::{DeleteOptions, ObjectPath};
 use kybern_node_runtime::events::ContainerEvent;
 use kybern_node_runtime::operation_metrics::{RELIST_DURATIONS, RELIST_INTERVALS};
@@ -428,6 +428,11 @@ impl PodWorkers {
             }
             current_states.insert(id, state);
         }
+        for removed_id in self.last_states.keys().filter(|id| !current_states.contains_key(*id)) {
+            if let Some(notify) = self.context.notifiers.lock().get(removed_id) {
+                notify.notify_one();
+            }
+        }
         self.last_states = current_states;
         // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {
@@ -473,8 +478,19 @@ fn is_pod_uid(name: &str) -> bool {
     digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Deletes a mirror pod from the API.
+/// Deletes a mirror pod from the API. Retries for as long as it is unchanged; a change is handled anew.
 async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
+    while !try_delete_mirror_pod(&context, &mirror).await {
+        tokio::time::sleep(RELIST_INTERVAL).await;
+        let stored = context.node_pods.get(&NamespacedName::of(&mirror));
+        if stored.is_none_or(|stored| stored.object.revision != mirror.revision) {
+            return;
+        }
+    }
+}
+
+/// Deletes a mirror pod from the API. Returns false if that fails.
+async fn try_delete_mirror_pod(context: &PodContext, mirror: &Object) -> bool {
     let path = ObjectPath {
         resource: &context.pod_resource,
         namespace: &mirror.metadata.namespace,
@@ -486,9 +502,11 @@ async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
         grace_period_seconds: Some(0),
         ..Default::default()
     };
-    if let Err(e) = context.writer.delete(path, &options).await {
+    let result = context.writer.delete(path, &options).await;
+    if let Err(e) = &result {
         tracing::debug!(pod = %mirror.metadata.key(), error = %e, "cannot delete a mirror pod");
     }
+    result.is_ok()
 }
 
 /// Notifies a pod's worker once CRI reports that a container or sandbox has exited. The runtime updates its CRI state

@@ -160,6 +160,8 @@ fn pod_ips(ctx: &StatusContext<'_>, old: &PodStatus) -> Vec<String> {
     let reported_ips = || old.pod_ips.iter().flatten().map(|i| i.ip.clone()).collect();
     match &ctx.observed.sandbox {
         Some(s) if s.ready && ctx.host_network => ctx.host_ips.to_vec(),
+        // The kubelet creates the sandbox after the volumes, so such a pod is in no EndpointSlice or DNS record.
+        Some(_) if ctx.waits_for_volumes => Vec::new(),
         Some(s) if !s.ips.is_empty() => s.ips.clone(),
         _ if ctx.finished => reported_ips(),
         _ => Vec::new(),

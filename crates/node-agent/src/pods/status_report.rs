@@ -95,7 +95,7 @@ impl PodWorker {
         result
     }
 
-    /// Writes the changes since the last report to the API.
+    /// Writes the differences from the stored status to the API.
     async fn write_status(&mut self, pod: &Pod, status: Value) -> Result<()> {
         let pod_revision = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
         // This copy of the pod may be older than the last report.
@@ -103,11 +103,9 @@ impl PodWorker {
             Some(reported) if self.last_report.revision > pod_revision => (self.last_report.revision, reported.clone()),
             _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
         };
-        let Some(diff) =
-            create_merge_patch(&old, &status).filter(|_| self.last_report.status.as_ref() != Some(&status))
-        else {
-            return Ok(());
-        };
+        // The server or a webhook may have altered the last report. Repeating it is useless until the pod changes.
+        let is_repeated = revision == self.last_report.revision && self.last_report.status.as_ref() == Some(&status);
+        let Some(diff) = create_merge_patch(&old, &status).filter(|_| !is_repeated) else { return Ok(()) };
         // The patch replaces whole lists. The resource version keeps it from overwriting conditions that other clients
         // have set in the meantime.
         let mut patch = json!({ "metadata": { "uid": self.involved_object.uid }, "status": diff });
@@ -199,8 +197,10 @@ impl PodWorker {
         }
         if vanished {
             let mirror = self.context.mirror_pods.lock().remove(&self.involved_object.uid).filter(|_| self.is_static);
-            if let Some(mirror) = mirror {
-                super::delete_mirror_pod(self.context.clone(), mirror).await;
+            if let Some(mirror) = mirror
+                && !super::try_delete_mirror_pod(&self.context, &mirror).await
+            {
+                tokio::spawn(super::delete_mirror_pod(self.context.clone(), mirror));
             }
             return Ok(SyncResult::Removed);
         }

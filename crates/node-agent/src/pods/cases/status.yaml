@@ -394,7 +394,7 @@
   pod: *one
   observed: {sandbox: {id: s, ready: true, ips: [10.42.0.5]}}
   waits_for_volumes: true
-  expect: {condition PodReadyToStartContainers: "False"}
+  expect: {/podIP: null, condition PodReadyToStartContainers: "False"}
 
 - name: a finished pod is not ready to start containers, even before its sandbox is removed
   pod: *one

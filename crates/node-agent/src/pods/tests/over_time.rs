@@ -37,3 +37,25 @@ async fn a_pod_follows_the_wall_clock_after_a_suspend() {
     node.clock.advance(Duration::from_secs(7200));
     wait_until("the deadline has passed", || node.status()["reason"] == "DeadlineExceeded").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_status_that_someone_else_has_changed_is_corrected() {
+    let node = start_node();
+    node.create_pod().await;
+    wait_until("the pod is ready", || is_ready(&node)).await;
+    let status = node.status();
+    let patch = json!({"status": {"phase": "Pending", "podIP": "192.0.2.9"}});
+    node.writer.patch(node.path("p", "status"), MERGE_PATCH, &patch).await.unwrap();
+    wait_until("the status is corrected", || node.status() == status).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_vanishes_without_an_event_is_replaced() {
+    let (node, mut pod) = (start_node(), pod());
+    pod["spec"]["restartPolicy"] = "Always".into();
+    let uid = node.create(&pod).await;
+    wait_until("the pod is ready", || is_ready(&node)).await;
+    tokio::time::sleep(RELIST_INTERVAL * 3).await;
+    node.runtime.state.lock().containers.clear();
+    wait_until("it runs again", || !node.running_containers(&uid).is_empty()).await;
+}
