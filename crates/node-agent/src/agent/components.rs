@@ -14,7 +14,7 @@ use crate::node::capacity::Capacity;
 use crate::node::housekeeping::Housekeeper;
 use crate::node::pressure::Pressure;
 use crate::node::shutdown::ShutdownManager;
-use crate::node::status::NodeStatusUpdater;
+use crate::node::status::{NodeStatusUpdater, wait_for_recreation};
 use crate::node::{events, lease};
 use crate::peer_mirror::Peers;
 use crate::plugins::{PluginHandler, PluginManager};
@@ -477,15 +477,25 @@ pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime, configured: Option
 }
 
 /// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the
-/// registration.
+/// registration. If someone recreates the Node, starts over, because the lease and the mirror pods refer to its UID.
 async fn register_node_and_report_status(
     status_updater: NodeStatusUpdater,
     (writer, name, nodes, clock): (Writer, String, Arc<Informer>, Arc<dyn Clock>),
     uid_sender: watch::Sender<Option<String>>,
     cancel: CancellationToken,
 ) {
-    let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await else { return };
-    uid_sender.send_replace(Some(uid.clone()));
-    let node_count = move || nodes.store().len();
-    tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, node_count, clock, cancel));
+    while let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await {
+        uid_sender.send_replace(Some(uid.clone()));
+        let node_count = || nodes.store().len();
+        let recreation = async {
+            // The informer may still show the Node's predecessor.
+            tokio::time::sleep(crate::node::status::UPDATE_INTERVAL).await;
+            wait_for_recreation(&nodes, &name, &uid).await;
+        };
+        tokio::select! {
+            () = status_updater.clone().run(nodes.clone(), cancel.clone()) => return,
+            () = lease::run(writer.clone(), name.clone(), uid.clone(), node_count, clock.clone(), cancel.clone()) => return,
+            () = recreation => tracing::info!("the Node was recreated; registering again"),
+        }
+    }
 }

@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The delay before an applied step is checked again. A recreated Node lacks the annotation, which blocks a rotation.
+const RECHECK_DELAY: Duration = Duration::from_secs(120);
 
 /// Watches the published rotation state and applies it to this node.
 #[derive(Clone)]
@@ -65,7 +67,7 @@ impl CertificateRotation {
         };
         let informer = Informer::start(self.writer.transport().clone(), config_maps, selection, None, cancel.clone());
         let mut changes = informer.subscribe();
-        let mut rotation_to_retry = None;
+        let (mut last_rotation, mut delay) = (None, RETRY_DELAY);
         loop {
             let desired = tokio::select! {
                 () = cancel.cancelled() => return,
@@ -73,18 +75,19 @@ impl CertificateRotation {
                     Some(change) => change.new.and_then(|item| PublishedRotation::from_object(&item.object)),
                     None => return,
                 },
-                () = tokio::time::sleep(RETRY_DELAY), if rotation_to_retry.is_some() => rotation_to_retry.take(),
+                () = tokio::time::sleep(delay), if last_rotation.is_some() => last_rotation.take(),
             };
             let Some(desired) = desired else { continue };
-            rotation_to_retry = match cancel.run_until_cancelled(self.apply(&desired)).await {
+            delay = match cancel.run_until_cancelled(self.apply(&desired)).await {
                 None => return,
-                Some(Ok(())) => None,
+                Some(Ok(())) => RECHECK_DELAY,
                 Some(Err(error)) => {
                     let generation = desired.generation;
                     tracing::warn!(%error, generation, "cannot apply the certificate rotation yet");
-                    Some(desired)
+                    RETRY_DELAY
                 }
             };
+            last_rotation = Some(desired);
         }
     }
 
@@ -231,5 +234,17 @@ mod tests {
         assert!(Arc::ptr_eq(&config_before, &fixture.node_tls.client_config()));
         fixture.publish(&cluster_ca, 2, 0).await;
         assert_eq!(fixture.node_annotation().await, "2", "later valid CAs are accepted");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_annotation_is_written_again() {
+        let (ca, nodes) = (ca(), nodes_resource());
+        let fixture = Fixture::start(&ca).await;
+        fixture.publish(&ca, 1, 0).await;
+        assert_eq!(fixture.node_annotation().await, "1");
+        let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
+        fixture.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": null}})).await.expect("patched");
+        tokio::time::sleep(RECHECK_DELAY).await;
+        assert_eq!(fixture.node_annotation().await, "1");
     }
 }

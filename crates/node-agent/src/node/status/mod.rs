@@ -1,5 +1,9 @@
 //! Registers the node and keeps its status up to date.
 
+mod stored;
+
+pub(crate) use stored::wait_for_recreation;
+
 use super::capacity::Capacity;
 use super::conditions::{NodeHealth, conditions};
 use super::pressure::Pressure;
@@ -14,7 +18,9 @@ use crate::volumes::local::DIRECTORY_ANNOTATION;
 use k8s_openapi::api::core::v1::Node;
 use kybern_api::environment::Clock;
 use kybern_api::error::Reason;
+use kybern_api::ingress::NODE_LABEL;
 use kybern_api::meta::quantity::Quantity;
+use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::typed::create_merge_patch;
 use kybern_client::write::{ObjectPath, Writer};
@@ -28,10 +34,12 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the status is written if it has not changed.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// How often the runtime's state is checked.
+/// How often the runtime's state and the stored Node are checked.
 pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a status write is repeated at once if the Node has changed since it was read.
+const CONFLICT_RETRIES: usize = 4;
 /// How long to wait after an image change, so that several changes result in one write.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// The initial delay between checks of whether the runtime has picked up the pod network. It doubles each time.
@@ -116,7 +124,14 @@ impl NodeStatusUpdater {
         let response = match self.writer.create(path, &self.node_object()).await {
             Ok(written) => written.bytes,
             Err(e) if e.reason == Reason::AlreadyExists => {
-                let metadata = json!({ "labels": self.labels(), "annotations": self.annotations() });
+                let (stored, mut labels) =
+                    (self.writer.transport().get(&nodes, "", &self.config.name).await?, self.labels());
+                if stored.metadata.label(NODE_LABEL) == Some("false")
+                    && labels.remove(NODE_LABEL).is_some_and(|value| value != "false")
+                {
+                    tracing::warn!("the Node keeps {NODE_LABEL}=false; change it with `kubectl label node`");
+                }
+                let metadata = json!({ "labels": labels, "annotations": self.annotations() });
                 let path = ObjectPath { name: &self.config.name, ..path };
                 self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await?.bytes
             }
@@ -155,28 +170,35 @@ impl NodeStatusUpdater {
     }
 
     /// Keeps the status up to date until cancelled. It is written immediately when the network's state or the images
-    /// change, within seconds when the runtime's state changes, and otherwise every five minutes.
-    pub async fn run(mut self, cancel: CancellationToken) {
+    /// change, within seconds when the runtime's state or the stored status changes, and otherwise every five minutes.
+    pub async fn run(mut self, nodes: Arc<Informer>, cancel: CancellationToken) {
         // After the timeout, the status reports what has not started.
         let startup = tokio::time::timeout(RESTART_TIMEOUT, self.wait_after_restart());
         if cancel.run_until_cancelled(startup).await.is_none() {
             return;
         }
-        let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
+        let mut last_write: Option<(NodeHealth, Value, tokio::time::Instant)> = None;
         loop {
             let health = self.health().await;
-            let due = last_write
-                .as_ref()
-                .is_none_or(|(reported_health, at)| *reported_health != health || at.elapsed() >= REPORT_INTERVAL);
+            let stored = self.stored_node(&nodes);
+            let due = last_write.as_ref().is_none_or(|(reported_health, status, at)| {
+                let is_overwritten = stored.as_ref().is_some_and(|node| node["status"] != *status);
+                is_overwritten || *reported_health != health || at.elapsed() >= REPORT_INTERVAL
+            });
             let mut delay = UPDATE_INTERVAL;
             if due {
                 match self.write_status(&health).await {
-                    Ok(()) => last_write = Some((health, tokio::time::Instant::now())),
+                    Ok(status) => last_write = Some((health, status, tokio::time::Instant::now())),
                     Err(e) => {
                         tracing::warn!(error = %e, "cannot write the node's status");
                         delay = RETRY_INTERVAL;
                     }
                 }
+            }
+            if let Some(node) = &stored
+                && let Err(error) = self.restore_metadata(node).await
+            {
+                tracing::warn!(%error, "cannot restore the node's labels and annotations");
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
@@ -279,7 +301,18 @@ impl NodeStatusUpdater {
         DECLARED_FEATURES.into_iter().filter(|name| !has_static_cpus || *name != GUARANTEED_CPU_RESIZE).collect()
     }
 
-    async fn write_status(&self, health: &NodeHealth) -> Result<()> {
+    /// Writes the status, and returns it as the server has stored it.
+    async fn write_status(&self, health: &NodeHealth) -> Result<Value> {
+        for _ in 0..CONFLICT_RETRIES {
+            match self.try_write_status(health).await {
+                Err(Error::Api(e)) if e.reason == Reason::Conflict => {}
+                result => return result,
+            }
+        }
+        self.try_write_status(health).await
+    }
+
+    async fn try_write_status(&self, health: &NodeHealth) -> Result<Value> {
         let nodes = nodes_resource();
         let object = self.writer.transport().get(&nodes, "", &self.config.name).await?;
         let node: Value = object.tree().map_err(|source| Error::Decode { target: "Node", source })?;
@@ -311,9 +344,14 @@ impl NodeStatusUpdater {
         new["declaredFeatures"] = self.declared_features().into();
         new["nodeInfo"] = node_info(&version, MemInfo::read().swap);
         new["conditions"] = conditions(&old, health, self.clock.now());
-        let Some(diff) = create_merge_patch(&old, &new) else { return Ok(()) };
+        let Some(diff) = create_merge_patch(&old, &new) else { return Ok(old) };
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
-        self.writer.patch(path, MERGE_PATCH, &json!({ "status": diff })).await.map(drop).map_err(Into::into)
+        // The patch replaces the whole list of conditions, to which others add their own.
+        let patch = json!({ "metadata": { "resourceVersion": object.revision.to_string() }, "status": diff });
+        let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
+        let node: Value =
+            kybern_json::from_slice(&response.bytes).map_err(|source| Error::Decode { target: "Node", source })?;
+        Ok(node["status"].clone())
     }
 }
 

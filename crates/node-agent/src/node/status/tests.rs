@@ -173,7 +173,7 @@ async fn a_restarted_agent_keeps_the_conditions_until_its_components_have_starte
         };
         let (network, pressures) = (watch::Sender::new(false), watch::Sender::new(Vec::new()));
         (updater.network_ready, updater.pressures) = (network.subscribe(), pressures.subscribe());
-        let task = tokio::spawn(updater.run(CancellationToken::new()));
+        let task = tokio::spawn(updater.run(node_informer(&api), CancellationToken::new()));
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(is_true("Ready"), !has_rebooted);
         network.send_replace(network_starts);
@@ -190,4 +190,30 @@ async fn a_restarted_agent_keeps_the_conditions_until_its_components_have_starte
 fn swap_is_reported_if_the_machine_has_any() {
     assert_eq!(node_info("", 4096)["swap"], json!({"capacity": 4096}));
     assert!(node_info("", 0).get("swap").is_none());
+}
+
+fn node_informer(api: &MemoryApi) -> Arc<Informer> {
+    Informer::start(Arc::new(api.clone()), nodes_resource(), Default::default(), None, CancellationToken::new())
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_to_the_stored_node_are_corrected_at_the_next_check() {
+    let (api, nodes) = (MemoryApi::default(), nodes_resource());
+    let updater = updater(&api, Arc::default());
+    updater.register().await;
+    tokio::spawn(updater.clone().run(node_informer(&api), CancellationToken::new()));
+    let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
+    tokio::time::sleep(UPDATE_INTERVAL / 2).await;
+    let before = api.tree(&nodes, "", "n1").unwrap();
+    let patch = json!({
+        "metadata": {"annotations": null, "labels": {"kubernetes.io/os": "other"}},
+        "status": {"conditions": [{"type": "Ready", "status": "Unknown"}], "capacity": {"example.com/dongle": "4"}},
+    });
+    updater.writer.patch(path, MERGE_PATCH, &patch).await.unwrap();
+    tokio::time::sleep(UPDATE_INTERVAL).await;
+    let after = api.tree(&nodes, "", "n1").unwrap();
+    for pointer in ["/status/conditions", "/metadata/annotations", "/metadata/labels"] {
+        assert_eq!(after.pointer(pointer), before.pointer(pointer));
+    }
+    assert_eq!(after["status"]["allocatable"]["example.com/dongle"], "4");
 }

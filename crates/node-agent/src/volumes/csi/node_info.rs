@@ -2,6 +2,7 @@
 //! IDs in the Node object.
 
 use crate::error::{Error, Result};
+use crate::node::status::{REPORT_INTERVAL, wait_for_recreation};
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use kybern_api::error::Reason;
 use kybern_client::informer::Informer;
@@ -58,6 +59,8 @@ impl DriverInfo {
 pub(super) struct NodeInfoWriter {
     node: String,
     writer: Writer,
+    /// The latest state of every driver, whether it has been written or not.
+    drivers: Mutex<BTreeMap<String, Option<DriverInfo>>>,
     /// The changes that have not been written yet, by driver name. A value of `None` means that the driver is to be
     /// removed.
     changes: Mutex<BTreeMap<String, Option<DriverInfo>>>,
@@ -67,11 +70,13 @@ pub(super) struct NodeInfoWriter {
 impl NodeInfoWriter {
     /// Creates the writer for a node.
     pub(super) fn new(node: &str, writer: Writer) -> Self {
-        Self { node: node.into(), writer, changes: Mutex::default(), changed: Notify::new() }
+        Self { node: node.into(), writer, drivers: Mutex::default(), changes: Mutex::default(), changed: Notify::new() }
     }
 
     /// Adds or changes a driver, or removes it if `info` is None. `run` writes the change to the API.
     pub(super) fn set_driver(&self, name: &str, info: Option<DriverInfo>) {
+        let mut drivers = self.drivers.lock();
+        drivers.insert(name.to_owned(), info.clone());
         self.changes.lock().insert(name.to_owned(), info);
         self.changed.notify_one();
     }
@@ -96,8 +101,29 @@ impl NodeInfoWriter {
         Ok(())
     }
 
-    /// Creates the node's CSINode, and writes all changes to it.
+    /// Keeps the CSINode up to date. It is deleted with its Node, so a recreated Node needs all drivers again. Nodes may
+    /// not watch their CSINode, so other changes, such as a restore, are corrected periodically.
     pub(super) async fn run(&self, node_informer: &Informer) {
+        loop {
+            let uid = self.wait_for_node(node_informer).await;
+            tokio::select! {
+                () = self.keep_writing(node_informer) => {}
+                () = wait_for_recreation(node_informer, &self.node, &uid) => {}
+                () = tokio::time::sleep(REPORT_INTERVAL) => {}
+            }
+            let drivers = self.drivers.lock();
+            self.changes.lock().clone_from(&drivers);
+        }
+    }
+
+    /// Waits until the node is registered, and returns its UID.
+    async fn wait_for_node(&self, node_informer: &Informer) -> String {
+        node_informer.wait_until(|nodes| nodes.get(&self.node_key()).is_some()).await;
+        node_informer.get(&self.node_key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default()
+    }
+
+    /// Creates the node's CSINode, and writes all changes to it.
+    async fn keep_writing(&self, node_informer: &Informer) {
         self.ensure_csi_node(node_informer).await;
         let mut backoff = MIN_BACKOFF;
         loop {
@@ -149,9 +175,7 @@ impl NodeInfoWriter {
         changes: &BTreeMap<String, Option<DriverInfo>>,
         node_informer: &Informer,
     ) -> Result<()> {
-        node_informer.wait_until(|nodes| nodes.get(&self.node_key()).is_some()).await;
-        let node_uid =
-            node_informer.get(&self.node_key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default();
+        let node_uid = self.wait_for_node(node_informer).await;
         let stored_drivers = self.stored_drivers(&node_uid).await?;
         let (retained_drivers, drivers) = merge_drivers(stored_drivers.as_deref().unwrap_or_default(), changes);
         if !changes.is_empty() {
@@ -304,7 +328,7 @@ mod tests {
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         informer.wait_for_sync().await;
 
-        let node_info = Arc::new(NodeInfoWriter::new("n1", writer));
+        let node_info = Arc::new(NodeInfoWriter::new("n1", writer.clone()));
         let (background_writer, node_informer) = (node_info.clone(), informer.clone());
         tokio::spawn(async move { background_writer.run(&node_informer).await });
         let read_back = async || {
@@ -336,5 +360,11 @@ mod tests {
         assert_eq!(object["spec"]["drivers"], json!([{ "name": "e", "nodeID": "id-2" }]));
         assert_eq!(labels["example.com/zone"], "z1", "labels are kept");
         assert_eq!(annotations[NODE_ID_ANNOTATION], r#"{"e":"id-2"}"#);
+
+        writer.delete(ObjectPath { name: "n1", ..path }, &DeleteOptions::default()).await.unwrap();
+        writer.create(path, &json!({ "metadata": { "name": "n1" } })).await.unwrap();
+        let (recreated, _, new_annotations) = read_back().await;
+        assert_ne!(recreated["metadata"]["ownerReferences"][0]["uid"], node_uid);
+        assert_eq!((&recreated["spec"], new_annotations), (&object["spec"], annotations), "the Node was recreated");
     }
 }
