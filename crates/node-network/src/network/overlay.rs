@@ -123,7 +123,8 @@ async fn set_up_network(
         wireguard::block_clear_text(config, this_node).await?;
         None
     } else {
-        let overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
+        let mut overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
+        overlay.restrict_to(config.cluster_cidr).await?;
         wireguard::remove(&config.wireguard_dir).await?;
         Some(overlay)
     };

@@ -140,6 +140,8 @@ pub struct Overlay {
     backend: Backend,
     this_node: PeerNode,
     device: Link,
+    /// The cluster's pod ranges. In their families, no other addresses are routed to peers.
+    cluster_ranges: Vec<IpNet>,
     /// The nodes to which routes have been added. A node's routes may be incomplete.
     peers: BTreeMap<String, PeerNode>,
     /// The changes still to be applied, by node name: routes that could not be added or removed, and routes that may
@@ -194,10 +196,51 @@ impl Overlay {
             backend,
             this_node,
             device,
+            cluster_ranges: Vec::new(),
             peers,
             pending_changes,
             retry_timer,
         })
+    }
+
+    /// Limits the routes to the cluster's pod ranges, so that no Node can divert the traffic to the servers. Other routes
+    /// from an earlier run are removed at once, because they may be what keeps the servers out of reach.
+    ///
+    /// # Errors
+    /// On a netlink failure.
+    pub async fn restrict_to(&mut self, cluster: ClusterCidrs) -> io::Result<()> {
+        for own in self.this_node.pod_cidrs.ranges() {
+            match cluster.ranges().find(|range| range.contains(&own)) {
+                Some(range) => self.cluster_ranges.push(range),
+                None => tracing::warn!("{own} is not in {cluster}; set --cluster-cidr as on the servers"),
+            }
+        }
+        if self.backend == Backend::Vxlan {
+            for range in self.links.static_routes(&self.device.name).await? {
+                if self.is_outside_cluster(range) {
+                    self.links.delete_route(range, &self.device.name).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_outside_cluster(&self, range: IpNet) -> bool {
+        let family = IpFamily::of(range.addr());
+        self.cluster_ranges.iter().any(|cluster| IpFamily::of(cluster.addr()) == family && !cluster.contains(&range))
+    }
+
+    /// Returns false if a peer must get no routes, whichever other peers exist.
+    fn is_routable(&self, name: &str, peer: PeerNode) -> bool {
+        let problem = if peer.pod_cidrs.ranges().any(|range| self.is_outside_cluster(range)) {
+            "its pod range is outside --cluster-cidr"
+        } else if peer.address == self.this_node.address {
+            "it has this node's address"
+        } else {
+            return true;
+        };
+        tracing::warn!(node = name, pods = %peer.pod_cidrs, "cannot route to a node's pods: {problem}");
+        false
     }
 
     /// Assigns the device's own addresses.
@@ -226,6 +269,7 @@ impl Overlay {
     /// # Errors
     /// Returns `InvalidInput` for an overlap (the node stays unreachable), or a netlink failure.
     pub async fn set_peer(&mut self, name: &str, peer: Option<PeerNode>) -> io::Result<()> {
+        let peer = peer.filter(|peer| self.is_routable(name, *peer));
         if self.peers.get(name).copied() == peer && !self.pending_changes.contains_key(name) {
             return Ok(());
         }
@@ -270,10 +314,12 @@ impl Overlay {
         for range in peer.pod_cidrs.ranges() {
             self.links.delete_route(range, &self.device.name).await?;
         }
-        match self.backend {
-            Backend::HostGw => Ok(()),
-            Backend::Vxlan => self.links.delete_neighbors(&self.device.name, peer.mac()).await,
+        // A machine that joins again under a new name has two Nodes, whose entries have the same MAC address.
+        let is_shared = self.peers.values().any(|other| *other != peer && other.address == peer.address);
+        if self.backend == Backend::HostGw || is_shared {
+            return Ok(());
         }
+        self.links.delete_neighbors(&self.device.name, peer.mac()).await
     }
 
     async fn add_routes(&self, peer: PeerNode) -> io::Result<()> {

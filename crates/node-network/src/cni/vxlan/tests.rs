@@ -76,7 +76,9 @@ fn check_pods_reach_each_other(tag: &str, backend: Backend) {
             // Repeating the call is harmless.
             overlay.set_peer("other", Some(other_node)).await?;
             assert!(overlay.set_peer("clash", Some(other_node)).await.is_err());
-            Ok(())
+            // The removal of a stale Node does not affect the live one with its address.
+            overlay.set_peer("stale", Some(PeerNode { address: other_node.address, ..peer(3) })).await?;
+            overlay.set_peer("stale", None).await
         })
         .unwrap();
     }
@@ -223,4 +225,22 @@ fn lost_vxlan_routes_are_restored() {
 #[test]
 fn lost_host_gw_routes_are_restored() {
     check_route_repair("rg", Backend::HostGw);
+}
+
+#[test]
+fn nothing_outside_the_cluster_range_is_routed() {
+    let namespaces = two_nodes("o");
+    let routes = netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
+        let outside = |range: &str| Some(PeerNode { pod_cidrs: range.parse().unwrap(), ..peer(3) });
+        Overlay::start(peer(1), Backend::Vxlan).await?.set_peer("earlier", outside("10.89.240.8/29")).await?;
+        let mut overlay = Overlay::start(peer(1), Backend::Vxlan).await?;
+        overlay.restrict_to("10.42.0.0/16,fd42::/56".parse().unwrap()).await?;
+        overlay.set_peer("later", outside("10.89.240.16/29")).await?;
+        overlay.set_peer("other", Some(peer(2))).await?;
+        overlay.links.static_routes(DEVICE).await
+    });
+    for namespace in &namespaces {
+        netns::delete(namespace).unwrap();
+    }
+    assert_eq!(routes.unwrap(), Vec::from_iter(peer(2).pod_cidrs.ranges()));
 }
