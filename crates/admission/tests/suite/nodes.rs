@@ -11,7 +11,8 @@ fn lister() -> FakeLister {
     let mut lister = FakeLister::new();
     lister.put("", "namespaces", "", "kube-node-lease", json!({}));
     lister.put("", "nodes", "", "n1", json!({ "metadata": { "uid": "n1-uid" } }));
-    lister.put("", "nodes", "", "peer", node_with_network("peer", "taken", "10.42.2.0/24"));
+    lister.put("", "nodes", "", "peer", peer_node());
+    lister.put("networking.k8s.io", "servicecidrs", "", "kubernetes", json!({ "spec": { "cidrs": ["10.43.0.0/16"] } }));
     let pod = |node: &str, token: Value| {
         json!({
             "metadata": { "uid": "u" },
@@ -385,19 +386,50 @@ fn user_in_the_nodes_group_without_a_node_name_is_denied() {
     }
 }
 
-fn node_with_network(name: &str, key: &str, pod_cidr: &str) -> Value {
-    let metadata = json!({ "name": name, "annotations": { "kybern.io/wireguard-public-key": key } });
-    json!({ "metadata": metadata, "spec": { "podCIDRs": [pod_cidr] } })
+fn peer_node() -> Value {
+    json!({
+        "metadata": {
+            "labels": { "kubernetes.io/hostname": "peer" }, "annotations": { "kybern.io/wireguard-public-key": "taken" },
+        },
+        "spec": { "podCIDRs": ["10.42.2.0/24"] },
+        "status": { "addresses": [{ "type": "InternalIP", "address": "192.0.2.2" }] },
+    })
 }
 
 #[test]
-fn a_node_cannot_take_the_key_or_the_pod_addresses_of_another() {
-    for operation in [Create, Update] {
-        let write = |key, pod_cidr| write_node(operation, "n1", node_with_network("n1", key, pod_cidr), json!({}));
-        assert_eq!(write("own", "10.42.1.0/24"), Ok(()));
-        assert!(write("taken", "10.42.1.0/24").unwrap_err().contains("the WireGuard key of node \"peer\""));
-        for pod_cidr in ["10.42.2.128/25", "10.42.0.0/16"] {
-            assert!(write("own", pod_cidr).unwrap_err().contains("the pod addresses of node \"peer\""));
+fn a_node_cannot_set_fields_that_harm_others() {
+    let key = |key: &str| json!({ "metadata": { "annotations": { "kybern.io/wireguard-public-key": key } } });
+    let addresses = |ips: &[&str]| {
+        let entries: Vec<Value> = ips.iter().map(|ip| json!({ "type": "ExternalIP", "address": ip })).collect();
+        json!({ "status": { "addresses": entries } })
+    };
+    for (node, expected) in [
+        (key("own"), ""),
+        (key("taken"), "the WireGuard key of node \"peer\""),
+        (json!({ "spec": { "podCIDR": "192.0.2.8/29" } }), "choose its podCIDR"),
+        (json!({ "spec": { "podCIDRs": ["10.42.128.0/17"] } }), "choose its podCIDR"),
+        (json!({ "metadata": { "labels": { "kubernetes.io/hostname": "peer" } } }), "the host name of node"),
+        (json!({ "metadata": { "ownerReferences": [{ "kind": "CSINode", "name": "n1" }] } }), "ownerReferences"),
+        (addresses(&["192.0.2.1", "192.0.2.2"]), ""),
+        (addresses(&["192.0.2.1"; 17]), "more than 16"),
+        (addresses(&["0.0.0.0"]), "cannot reach"),
+        (addresses(&["127.0.0.1"]), "cannot reach"),
+        (addresses(&["::ffff:10.43.0.1"]), "Service range"),
+        (addresses(&["10.42.2.7"]), "pod range"),
+    ] {
+        for operation in [Create, Update] {
+            let error = write_node(operation, "n1", node.clone(), json!({})).err().unwrap_or_default();
+            assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{node}: {error}");
         }
+        assert_eq!(write_node(Update, "n1", node.clone(), node), Ok(()), "stored values stay");
+    }
+}
+
+#[test]
+fn a_node_can_turn_its_ingress_proxy_off_but_not_on() {
+    let labeled = |value: &str| json!({ "metadata": { "labels": { "kybern.io/ingress": value } } });
+    for enabled in [json!({}), labeled("true")] {
+        assert_eq!(write_node(Update, "n1", labeled("false"), enabled.clone()), Ok(()));
+        assert!(write_node(Update, "n1", enabled, labeled("false")).unwrap_err().contains("kybern.io/ingress"));
     }
 }

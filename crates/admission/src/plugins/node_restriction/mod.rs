@@ -9,6 +9,7 @@ use kybern_json::Value;
 
 mod claim;
 pub(crate) mod node;
+mod node_identity;
 mod pod;
 mod pod_certificate;
 mod token;

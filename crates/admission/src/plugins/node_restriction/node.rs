@@ -3,8 +3,7 @@
 use super::{NodeRequest, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
-use kybern_api::net::ClusterCidrs;
-use kybern_api::{tree, wireguard};
+use kybern_api::ingress;
 use kybern_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -40,12 +39,13 @@ impl NodeRequest<'_> {
             Operation::Delete | Operation::Connect => return Ok(()),
         };
         self.check_labels(new, old)?;
-        self.check_pod_network(new, old)?;
-        if self.req.operation == Operation::Create {
-            return Ok(());
+        self.check_identity(new, old)?;
+        // All other nodes route these ranges to this node.
+        if text(new, "/spec/podCIDR") != text(old, "/spec/podCIDR") || field_differs(new, old, "/spec/podCIDRs") {
+            return self.deny("is not allowed to choose its podCIDR");
         }
         // If a node could remove its taints, it would receive pods that must not run on it.
-        if field_differs(new, old, "/spec/taints") {
+        if self.req.operation == Operation::Update && field_differs(new, old, "/spec/taints") {
             return self.deny("is not allowed to modify taints");
         }
         // By setting a nonexistent owner, a node could make the garbage collector delete its Node (CVE-2025-5187).
@@ -55,42 +55,18 @@ impl NodeRequest<'_> {
         Ok(())
     }
 
-    /// Keeps a node from taking the WireGuard key or the pod addresses of another, which would divert its traffic.
-    fn check_pod_network(&self, new: &Value, old: &Value) -> Result<(), Status> {
-        let new_key = wireguard_key(new).filter(|key| Some(*key) != wireguard_key(old));
-        let new_ranges = Some(pod_ranges(new)).filter(|ranges| *ranges != pod_ranges(old)).unwrap_or_default();
-        if new_key.is_none() && new_ranges.is_empty() {
-            return Ok(());
-        }
-        for node in self.ctx.objects.list("", "nodes", None).iter().filter(|node| node.metadata.name != self.node) {
-            let (name, other) = (&node.metadata.name, node.tree().unwrap_or_default());
-            if new_key.is_some() && new_key == wireguard_key(&other) {
-                return self.deny(&format!("is not allowed to use the WireGuard key of node \"{name}\""));
-            }
-            if pod_ranges(&other).iter().any(|taken| new_ranges.iter().any(|range| range.overlaps(*taken))) {
-                return self.deny(&format!("is not allowed to use the pod addresses of node \"{name}\""));
-            }
-        }
-        Ok(())
-    }
-
     fn check_labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
-        let forbidden_labels: Vec<&str> =
-            changed_labels(new, old).into_iter().filter(|label| !may_set_label(label)).collect();
+        // The label also withholds the TLS Secrets of Ingresses and Gateways from the node.
+        let enables_ingress = |label: &str| label == ingress::NODE_LABEL && old["metadata"]["labels"][label] == "false";
+        let forbidden_labels: Vec<&str> = changed_labels(new, old)
+            .into_iter()
+            .filter(|label| !may_set_label(label) || enables_ingress(label))
+            .collect();
         if forbidden_labels.is_empty() {
             return Ok(());
         }
         self.deny(&format!("is not allowed to modify labels: {}", forbidden_labels.join(", ")))
     }
-}
-
-fn wireguard_key(node: &Value) -> Option<&str> {
-    node["metadata"]["annotations"][wireguard::KEY_ANNOTATION].as_str()
-}
-
-fn pod_ranges(node: &Value) -> Vec<ClusterCidrs> {
-    let ranges = tree::list(node, "spec.podCIDRs").iter().chain([&node["spec"]["podCIDR"]]);
-    ranges.filter_map(|range| range.as_str()?.parse().ok()).collect()
 }
 
 /// Returns true if the field at `pointer` differs. An absent field, null and an empty list count as equal.

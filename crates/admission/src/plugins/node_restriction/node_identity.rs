@@ -1,0 +1,84 @@
+//! Keeps a node from attracting the traffic or the pods of others through its addresses, key or host name. Only new
+//! values are checked, so another node's change never makes this node's status updates fail.
+
+use super::NodeRequest;
+use kybern_api::error::Status;
+use kybern_api::net::ClusterCidrs;
+use kybern_api::object::Object;
+use kybern_api::validate::endpoint_ip_error;
+use kybern_api::{tree, wireguard};
+use kybern_json::Value;
+use std::net::IpAddr;
+
+/// The label by which local volumes select their node.
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// The number of addresses that a node may report. Each becomes a rule on all nodes for every load balancer.
+const MAX_ADDRESSES: usize = 16;
+
+impl NodeRequest<'_> {
+    pub(super) fn check_identity(&self, new: &Value, old: &Value) -> Result<(), Status> {
+        if let Some(key) = changed(new, old, "annotations", wireguard::KEY_ANNOTATION)
+            && let Some(other) = self.other_nodes().find(|other| has_key(other, key))
+        {
+            return self.deny(&format!("is not allowed to use the WireGuard key of node \"{}\"", other.metadata.name));
+        }
+        if let Some(name) = changed(new, old, "labels", HOSTNAME_LABEL).filter(|name| *name != self.node)
+            && let Some(other) = self.other_nodes().find(|other| other.metadata.label(HOSTNAME_LABEL) == Some(name))
+        {
+            return self.deny(&format!("is not allowed to use the host name of node \"{}\"", other.metadata.name));
+        }
+        self.check_addresses(new, old)
+    }
+
+    fn other_nodes(&self) -> impl Iterator<Item = Object> {
+        self.ctx.objects.list("", "nodes", None).into_iter().filter(move |node| node.metadata.name != self.node)
+    }
+
+    fn check_addresses(&self, new: &Value, old: &Value) -> Result<(), Status> {
+        let entries = tree::list(new, "status.addresses");
+        if entries == tree::list(old, "status.addresses") {
+            return Ok(());
+        }
+        if entries.len() > MAX_ADDRESSES {
+            return self.deny(&format!("is not allowed to have more than {MAX_ADDRESSES} addresses"));
+        }
+        let others: Vec<Value> = self.other_nodes().filter_map(|node| node.tree().ok()).collect();
+        let service_cidrs = self.ctx.objects.list("networking.k8s.io", "servicecidrs", None);
+        let service_cidrs: Vec<Value> = service_cidrs.iter().filter_map(|object| object.tree().ok()).collect();
+        // A cluster on one machine or one cable may use only loopback or link-local addresses.
+        let is_local = |ip: IpAddr| endpoint_ip_error(ip).is_some();
+        let is_local_cluster = others.iter().flat_map(addresses).all(is_local);
+        for ip in addresses(new).filter(|ip| !addresses(old).any(|known| known == *ip)) {
+            let problem = if ip.is_unspecified() || ip.is_multicast() || is_local(ip) && !is_local_cluster {
+                "other nodes cannot reach it"
+            } else if service_cidrs.iter().any(|object| has_range_with(object, "spec.cidrs", ip)) {
+                "it is in the Service range"
+            } else if others.iter().any(|node| has_range_with(node, "spec.podCIDRs", ip)) {
+                "it is in the pod range of another node"
+            } else {
+                continue;
+            };
+            return self.deny(&format!("is not allowed to use the address {ip}: {problem}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the value of a label or an annotation if it is new.
+fn changed<'a>(new: &'a Value, old: &Value, map: &str, key: &str) -> Option<&'a str> {
+    new["metadata"][map][key].as_str().filter(|value| old["metadata"][map][key] != *value)
+}
+
+fn has_key(node: &Object, key: &str) -> bool {
+    node.tree().is_ok_and(|node| node["metadata"]["annotations"][wireguard::KEY_ANNOTATION] == key)
+}
+
+fn addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+    let entries = tree::list(node, "status.addresses").iter();
+    entries.filter_map(|entry| tree::text(entry, "address").parse::<IpAddr>().ok()).map(|ip| ip.to_canonical())
+}
+
+fn has_range_with(object: &Value, path: &str, ip: IpAddr) -> bool {
+    let ranges = tree::list(object, path).iter().filter_map(|range| range.as_str()?.parse::<ClusterCidrs>().ok());
+    ranges.flat_map(ClusterCidrs::ranges).any(|range| range.contains(&ip))
+}
