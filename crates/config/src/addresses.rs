@@ -93,6 +93,10 @@ pub(super) fn own_addresses(node_ip: Option<String>, family: IpFamily) -> Result
         return Ok((default_route_address(family).with_context(context)?, None));
     };
     let addresses = parse_addresses("node-ip", &node_ip)?;
+    let is_unicast = |ip: IpAddr| !ip.is_unspecified() && !ip.is_multicast() && ip != std::net::Ipv4Addr::BROADCAST;
+    if !addresses.iter().all(|ip| is_unicast(ip.to_canonical())) {
+        bail!("--node-ip {node_ip}: must be an address of this machine; omit the flag to detect it");
+    }
     // A machine on a loopback address has no peers, so its family does not matter.
     let primary = addresses.iter().copied().find(|address| IpFamily::of(*address) == family || address.is_loopback());
     let primary = primary

@@ -161,6 +161,8 @@ fn the_ranges_determine_the_primary_address() {
         (Some("fd42::/56"), Some("10.43.0.0/16"), "fd00::1", "must begin with an IPv6 range"),
         (None, None, "fd00::1", "set --cluster-cidr to an IPv6 range"),
         (None, None, "10.0.0.1,10.0.0.2", "must be an IP address"),
+        (None, None, "0.0.0.0", "must be an address of this machine"),
+        (None, None, "10.0.0.1,::", "must be an address of this machine"),
         (None, None, "here", "must be an IP address"),
     ] {
         let result =
