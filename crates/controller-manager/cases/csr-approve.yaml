@@ -81,3 +81,7 @@ cases:
     want: []
   - {name: requests for user certificates need manual approval, key: person, want: []}
   - {name: a denied request is left alone, key: first, with: {CertificateSigningRequest first: {status: {conditions: [{type: Denied, status: "True"}]}}}, want: []}
+  - name: no serving certificate for the name of a Service
+    key: serving
+    objects: [{kind: Service, metadata: {name: n1, namespace: shop, uid: s}, spec: {}}]
+    want: [{event: "Warning AddressInUse: Pods reach Service shop/n1 under the name n1 too: rename the node, or approve this request if you trust the node with that name"}]

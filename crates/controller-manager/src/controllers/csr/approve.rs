@@ -5,7 +5,7 @@ use super::serving::{Owner, find_owner, frees_address};
 use super::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use kybern_api::certificates::EXPIRED_NODES_GROUP;
 use kybern_api::net::ClusterCidrs;
 use kybern_client::store::Delta;
@@ -22,7 +22,11 @@ const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "csr-approving-controller",
-        watches: vec![Watch::primary::<CertificateSigningRequest>(), Watch::mapped::<Node>(requests_after_node_change)],
+        watches: vec![
+            Watch::primary::<CertificateSigningRequest>(),
+            Watch::mapped::<Node>(requests_after_node_change),
+            Watch::read_only::<Service>(),
+        ],
         writes: vec![
             Access::subresource::<CertificateSigningRequest>("approval", &["update", "patch"]),
             Access {

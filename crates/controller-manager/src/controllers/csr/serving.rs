@@ -8,7 +8,7 @@ use crate::CertificateSigner;
 use crate::controllers::node_lifecycle::NODE_MONITOR_GRACE_PERIOD;
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use kybern_api::net::ClusterCidrs;
 use kybern_client::store::Item;
 use kybern_reconcile::Error;
@@ -50,6 +50,13 @@ pub(super) fn find_owner(
     if !owns_all_hosts {
         return Ok(Owner::Other);
     }
+    if let Some(service) = request.dns_names.iter().find_map(|name| find_service(view, name, joined_at)) {
+        return Ok(Owner::Ambiguous(format!(
+            "Pods reach Service {} under the name {node} too: \
+             rename the node, or approve this request if you trust the node with that name",
+            service.object.metadata.key()
+        )));
+    }
     for host in request.dns_names.iter().chain(&addresses) {
         if signer.is_server_on_other_machine(host, node, &machine_id) {
             return Ok(Owner::Ambiguous(format!(
@@ -64,6 +71,24 @@ pub(super) fn find_owner(
         }
     }
     Ok(Owner::Node)
+}
+
+/// Returns a Service that pods reach under `name` through their DNS search list: as `SERVICE.NAMESPACE`, or within its
+/// namespace as `SERVICE`. Both may follow the host name of one of its pods. The short form counts only for Services that
+/// are older than the node, because otherwise any tenant could block any node's certificate.
+fn find_service<'a>(view: &'a View, name: &str, joined_at: Option<Timestamp>) -> Option<&'a Item> {
+    let labels: Vec<&str> = name.split('.').collect();
+    if let [service, namespace] | [_, service, namespace] = labels[..]
+        && let Some(item) = view.get::<Service>(namespace, service)
+    {
+        return Some(item);
+    }
+    let ([service] | [_, service]) = labels[..] else { return None };
+    let joined_at = joined_at.map_or(i64::MAX, Timestamp::as_second);
+    view.of::<Service>().iter().find(|item| {
+        let metadata = &item.object.metadata;
+        metadata.name == service && metadata.creation_timestamp <= joined_at
+    })
 }
 
 /// Returns the name of another node that has the address `host`, unless that node is gone.
@@ -140,5 +165,18 @@ mod tests {
         let is_service = |ip: &str| is_service_address(ip.parse().expect("an address"), service_cidrs);
         assert!(["10.43.0.1", "::ffff:10.43.0.1", "fd43::1", "127.0.0.1", "::1"].into_iter().all(is_service));
         assert!(!["10.0.0.1", "fd44::1"].into_iter().any(is_service));
+    }
+
+    #[test]
+    fn short_names_of_services_are_recognised() {
+        let metadata =
+            kybern_json::json!({"name": "db", "namespace": "b", "creationTimestamp": "2030-01-01T00:00:00Z"});
+        let service = kybern_json::json!({"kind": "Service", "metadata": metadata, "spec": {}});
+        let view = View::new(crate::cases::sources(&crate::kinds::ServedKinds::default(), &[service]));
+        let names = ["db.b", "db-0.db.b", "db", "db-0.db", "db.c", "db.b.example.com", "b"];
+        for (joined_at, count) in [("2029-01-01T00:00:00Z", 2), ("2031-01-01T00:00:00Z", 4)] {
+            let is_taken = |name: &&str| find_service(&view, name, joined_at.parse().ok()).is_some();
+            assert_eq!(names.into_iter().filter(is_taken).collect::<Vec<_>>(), names[..count]);
+        }
     }
 }
