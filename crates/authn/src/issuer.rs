@@ -220,8 +220,8 @@ impl Issuer {
     }
 
     /// Returns a signed token. Its lifetime is the requested one, limited to the range from [`MIN_LIFETIME`] to
-    /// [`MAX_LIFETIME`]. As in Kubernetes, a pod's automounted token is extended to a year, because some clients read it
-    /// only once. It still ends with its pod.
+    /// [`MAX_LIFETIME`]. As in Kubernetes, a pod's automounted token is extended to a year, because some clients read
+    /// it only once. It still ends with its pod.
     ///
     /// # Errors
     /// If signing fails.

@@ -389,7 +389,8 @@ fn user_in_the_nodes_group_without_a_node_name_is_denied() {
 fn peer_node() -> Value {
     json!({
         "metadata": {
-            "labels": { "kubernetes.io/hostname": "peer" }, "annotations": { "kybern.io/wireguard-public-key": "taken" },
+            "labels": { "kubernetes.io/hostname": "peer" },
+            "annotations": { "kybern.io/wireguard-public-key": "taken" },
         },
         "spec": { "podCIDRs": ["10.42.2.0/24"] },
         "status": { "addresses": [{ "type": "InternalIP", "address": "192.0.2.2" }] },

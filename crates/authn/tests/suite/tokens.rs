@@ -449,9 +449,9 @@ fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
     expect_not_found(cluster.authenticate_token(&token_with_other_uid, 1));
 }
 
-fn payload_of(token: &str) -> kybern_json::Value {
+fn payload_of(token: &str) -> Value {
     let encoded = token.split('.').nth(1).expect("a JWT");
-    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded).expect("base64");
+    let bytes = URL_SAFE_NO_PAD.decode(encoded).expect("base64");
     kybern_json::from_slice(&bytes).expect("JSON")
 }
 
@@ -477,7 +477,7 @@ fn a_token_for_a_secret_has_the_legacy_claims() {
     let token = cluster.authentication.issuer.mint_for_secret(claim, &SystemIdGenerator, at(0)).expect("minted");
     assert_eq!(payload_of(&token)["kubernetes.io/serviceaccount/secret.name"], "s");
     expect_not_found(cluster.authenticate_token(&token, 1));
-    let secret = kybern_json::json!({"data": {"token": base64::engine::general_purpose::STANDARD.encode(&token)}});
+    let secret = json!({"data": {"token": STANDARD.encode(&token)}});
     cluster.lister.put("secrets", "ns", "s", "s-uid", None, &secret.to_string());
     assert_eq!(expect_user(cluster.authenticate_token(&token, 1)).name, "system:serviceaccount:ns:web");
 }

@@ -487,6 +487,7 @@ async fn register_node_and_report_status(
     while let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await {
         uid_sender.send_replace(Some(uid.clone()));
         let node_count = || nodes.store().len();
+        let renewals = lease::run(writer.clone(), name.clone(), uid.clone(), node_count, clock.clone(), cancel.clone());
         let recreation = async {
             // The informer may still show the Node's predecessor.
             tokio::time::sleep(crate::node::status::UPDATE_INTERVAL).await;
@@ -494,7 +495,7 @@ async fn register_node_and_report_status(
         };
         tokio::select! {
             () = status_updater.clone().run(nodes.clone(), cancel.clone()) => return,
-            () = lease::run(writer.clone(), name.clone(), uid.clone(), node_count, clock.clone(), cancel.clone()) => return,
+            () = renewals => return,
             () = recreation => tracing::info!("the Node was recreated; registering again"),
         }
     }

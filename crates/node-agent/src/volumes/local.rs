@@ -24,7 +24,7 @@ pub const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
 /// The PersistentVolume annotation that names the node on which the volume is stored.
 const NODE_ANNOTATION: &str = "kybern.io/node";
-/// The PersistentVolume annotation that the provisioner changes from `false` to `true` once a container has run with it.
+/// The PersistentVolume annotation that the provisioner changes from `false` to `true` at the first use.
 const USED_ANNOTATION: &str = "local-path.kybern.io/used";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONER: &str = "kybern.io/local-path";

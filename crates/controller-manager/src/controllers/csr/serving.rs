@@ -74,8 +74,8 @@ pub(super) fn find_owner(
 }
 
 /// Returns a Service that pods reach under `name` through their DNS search list: as `SERVICE.NAMESPACE`, or within its
-/// namespace as `SERVICE`. Both may follow the host name of one of its pods. The short form counts only for Services that
-/// are older than the node, because otherwise any tenant could block any node's certificate.
+/// namespace as `SERVICE`. Both may follow the host name of one of its pods. The short form counts only for Services
+/// that are older than the node, because otherwise any tenant could block any node's certificate.
 fn find_service<'a>(view: &'a View, name: &str, joined_at: Option<Timestamp>) -> Option<&'a Item> {
     let labels: Vec<&str> = name.split('.').collect();
     if let [service, namespace] | [_, service, namespace] = labels[..]

@@ -101,8 +101,8 @@ impl NodeInfoWriter {
         Ok(())
     }
 
-    /// Keeps the CSINode up to date. It is deleted with its Node, so a recreated Node needs all drivers again. Nodes may
-    /// not watch their CSINode, so other changes, such as a restore, are corrected periodically.
+    /// Keeps the CSINode up to date. It is deleted with its Node, so a recreated Node needs all drivers again. Nodes
+    /// may not watch their CSINode, so other changes, such as a restore, are corrected periodically.
     pub(super) async fn run(&self, node_informer: &Informer) {
         loop {
             let uid = self.wait_for_node(node_informer).await;

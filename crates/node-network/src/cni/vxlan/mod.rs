@@ -203,8 +203,8 @@ impl Overlay {
         })
     }
 
-    /// Limits the routes to the cluster's pod ranges, so that no Node can divert the traffic to the servers. Other routes
-    /// from an earlier run are removed at once, because they may be what keeps the servers out of reach.
+    /// Limits the routes to the cluster's pod ranges, so that no Node can divert the traffic to the servers. Other
+    /// routes from an earlier run are removed at once, because they may be what keeps the servers out of reach.
     ///
     /// # Errors
     /// On a netlink failure.
