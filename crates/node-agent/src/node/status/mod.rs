@@ -132,7 +132,8 @@ impl NodeStatusUpdater {
                     tracing::warn!("the Node keeps {NODE_LABEL}=false; change it with `kubectl label node`");
                 }
                 let metadata = json!({ "labels": labels, "annotations": self.annotations() });
-                let path = ObjectPath { name: &self.config.name, ..path };
+                // Like the kubelet, use the subresource: a webhook for Nodes may be waiting for this node's pods.
+                let path = ObjectPath { name: &self.config.name, subresource: "status", ..path };
                 self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await?.bytes
             }
             Err(e) => return Err(e.into()),

@@ -37,7 +37,7 @@ impl NodeStatusUpdater {
             return Ok(());
         }
         let nodes = nodes_resource();
-        let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "" };
+        let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
         let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
         self.writer.patch(path, MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
     }
