@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""Runs the same pods on two clusters and compares what their nodes do.
+"""Runs the same scenarios on Kybern's agent and on a kubelet, each in a dev cluster, and compares the results.
 
-compare-kubelet.py run KUBECONFIG OUT.json [FILTER]    records one cluster
-compare-kubelet.py diff A.json B.json [FILTER]         prints the differences
+Fails if an outcome differs: a phase, a condition, an exit code, or the result of a scenario in kubelet/over_time.py.
+--details also lists all differences in statuses, events and output, many of which depend on timing.
 
-Each cluster needs a single node, named node-1, with the image that deploy/web-image.sh builds. The script does not
-verify the server's certificate, so use it only with local test clusters. It needs PyYAML, kubectl and script(1).
-Differences in short-lived states depend on timing, and have to be judged by the reader.
+Needs root, PyYAML, kubectl, ctr, cc, script(1) and a dynamically linked kubelet, such as conda-forge's.
 """
 
+import argparse
 import base64
 import concurrent.futures
 import difflib
@@ -26,9 +25,11 @@ import urllib.error
 import urllib.request
 
 import yaml
+from kubelet import lab, over_time
 
-IMAGE = "kybern.local/web:1"
-KUBECTL = os.environ.get("KUBECTL", "kubectl")
+IMAGE = over_time.IMAGE
+# The scenarios whose outcomes are expected to differ, with the reasons.
+KNOWN = {"host-port": "the reference has no portmap plugin"}
 IDLE = "trap 'exit 0' TERM; sleep 999 & wait"
 SCENARIOS = {}
 
@@ -526,7 +527,8 @@ add("resize-deferred", c(resources={"requests": {"cpu": "10m"}}), steps=[resize(
 
 
 class Cluster:
-    def __init__(self, kubeconfig):
+    def __init__(self, kubeconfig, stream_flags):
+        self.stream_flags = stream_flags
         config = yaml.safe_load(open(kubeconfig))
         cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
         self.kubeconfig, self.server, self.namespace = kubeconfig, cluster["server"], f"ns-{int(time.time())}"
@@ -546,12 +548,12 @@ class Cluster:
 
     def open(self, path, body=None, method=None):
         data = body and json.dumps(body).encode()
-        return self.opener.open(
-            urllib.request.Request(f"{self.server}/api/v1/{path}", data, self.headers, method=method)
-        )
+        url = self.server + (path if path.startswith("/") else f"/api/v1/{path}")
+        headers = self.headers | ({"Content-Type": "application/merge-patch+json"} if method == "PATCH" else {})
+        return self.opener.open(urllib.request.Request(url, data, headers, method=method))
 
     def watch(self):
-        for line in self.open(f"{self.base}/pods?watch=1"):
+        for line in self.open(f"{self.base}/pods?watch=1&timeoutSeconds=86400"):
             event = json.loads(line)
             name = event["object"]["metadata"]["name"]
             self.statuses.setdefault(name, []).append(event["object"]["status"])
@@ -564,13 +566,15 @@ class Cluster:
             self.open(f"{self.base}/pods", {"metadata": {"name": name, **meta}, "spec": spec}).close()
         except urllib.error.HTTPError as error:
             return {"error": error.read().decode()}
+        lab.within(60, lambda: "startTime" in self.statuses.get(name, [{}])[-1])
         time.sleep(wait)
         output = []
         for step in steps:
             if isinstance(step, int):
                 time.sleep(step)
                 continue
-            command = [KUBECTL, "--kubeconfig", self.kubeconfig, "-n", self.namespace]
+            command = [lab.KUBECTL, "--kubeconfig", self.kubeconfig, "-n", self.namespace]
+            command += self.stream_flags if step[0] in ("logs", "exec", "attach") else []
             command += [name if a == "POD" else a for a in step]
             if "-it" in step:
                 command = ["script", "-qec", shlex.join(command), "/dev/null"]
@@ -585,8 +589,8 @@ class Cluster:
         return {"output": output, "before": before, "statuses": self.statuses[name], "gone": name in self.deleted}
 
 
-def record(kubeconfig, path, pattern=""):
-    cluster = Cluster(kubeconfig)
+def record(node_lab, path, pattern, jobs):
+    cluster = Cluster(node_lab.kubeconfig, node_lab.stream_flags)
     cluster.open("namespaces", {"metadata": {"name": cluster.namespace}})
     cluster.open(f"{cluster.base}/configmaps", {"metadata": {"name": "cm"}, "data": {"a": "1", "b.c": "2", "1x": "3"}})
     cluster.open(f"{cluster.base}/secrets", {"metadata": {"name": "sec"}, "stringData": {"s": "4"}})
@@ -596,15 +600,16 @@ def record(kubeconfig, path, pattern=""):
     time.sleep(3)
     threading.Thread(target=cluster.watch, daemon=True).start()
     names = [name for name in SCENARIOS if re.search(pattern, name)]
-    with concurrent.futures.ThreadPoolExecutor(12) as pool:
+    with concurrent.futures.ThreadPoolExecutor(jobs) as pool:
         results = dict(zip(names, pool.map(cluster.run, names)))
     for event in json.load(cluster.open(f"{cluster.base}/events"))["items"]:
         results.get(event["involvedObject"]["name"], {}).setdefault("events", []).append(event)
     node = json.load(cluster.open("nodes"))["items"][0]
     node["metadata"].pop("managedFields", None)
     results["node"] = {"before": node}
-    json.dump(results, open(path, "w"))
-    cluster.open(cluster.base, method="DELETE")
+    results.update(over_time.run(node_lab, cluster, pattern))
+    with open(path, "w") as file:
+        json.dump(results, file)
 
 
 def normalize(text):
@@ -661,8 +666,8 @@ def sections(result):
     return {key: [normalize(line) for line in lines] for key, lines in parts.items()}
 
 
-def compare(first, second, pattern=""):
-    first, second, found = json.load(open(first)), json.load(open(second)), {}
+def print_details(first, second, pattern):
+    found = {}
     for name in (name for name in first if name in second and re.search(pattern, name)):
         a, b = sections(first[name]), sections(second[name])
         for key in a:
@@ -676,5 +681,57 @@ def compare(first, second, pattern=""):
         print(line, f"  [{len(names)}x: {' '.join(names[1:4])}]" if names[1:] else "")
 
 
+def outcome(result):
+    """Returns the parts of a result that do not depend on timing."""
+    if "statuses" not in result:
+        return result
+    status = result["before"]
+    facts = {"phase": status["phase"], "reason": status.get("reason"), "gone": result["gone"]}
+    containers = status.get("initContainerStatuses", []) + status.get("containerStatuses", [])
+    if not any(x["restartCount"] for x in containers):
+        facts["ready"] = over_time.condition({"status": status})
+    for x in containers:
+        ended = x["lastState"].get("terminated") or x["state"].get("terminated")
+        waiting = x["state"].get("waiting", {}).get("reason", "").replace("ImagePullBackOff", "ErrImagePull")
+        facts[x["name"]] = ended["exitCode"] if ended else waiting
+    return facts | {"commands": [line.split()[-1] for line in result["output"] if line.startswith("$ ")]}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("filter", nargs="?", default="", help="a regular expression for the scenarios' names")
+    parser.add_argument("--kybern", default="kybern")
+    parser.add_argument("--kubelet", default="kubelet")
+    parser.add_argument("--name", default="kubelet", help="the dev cluster's name")
+    parser.add_argument("--jobs", type=int, default=8, help="the number of pods at a time")
+    parser.add_argument("--records", help="a directory for kubelet.json and kybern.json; existing ones are reused")
+    parser.add_argument("--details", action="store_true")
+    options = parser.parse_args()
+    # A kubelet speaks SPDY; kube-apiserver would translate.
+    os.environ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS"] = "false"
+    records = []
+    with tempfile.TemporaryDirectory() as temporary:
+        os.environ["KUBECACHEDIR"] = temporary
+        os.makedirs(directory := options.records or temporary, exist_ok=True)
+        for side, kubelet in [("kubelet", options.kubelet), ("kybern", None)]:
+            if not os.path.exists(path := f"{directory}/{side}.json"):
+                print("recording", side, flush=True)
+                with lab.start(options.kybern, options.name, kubelet) as node_lab:
+                    record(node_lab, path, options.filter, options.jobs)
+            with open(path) as file:
+                records.append(json.load(file))
+    if options.details:
+        print_details(*records, options.filter)
+    names = [name for name in records[0] | records[1] if name != "node" and re.search(options.filter, name)]
+    failed = 0
+    for name in names:
+        expected, actual = (outcome(side.get(name, {"failure": "not recorded"})) for side in records)
+        if expected != actual or "failure" in expected:
+            failed += name not in KNOWN
+            print(f"{name}: {KNOWN.get(name, 'DIFFERS')}\n  kubelet: {expected}\n  kybern:  {actual}")
+    print(f"{len(names)} scenarios, {failed} unexpected differences")
+    return 1 if failed or not names else 0
+
+
 if __name__ == "__main__":
-    {"run": record, "diff": compare}[sys.argv[1]](*sys.argv[2:])
+    sys.exit(main())

@@ -47,7 +47,8 @@ impl NodeRequest<'_> {
         let service_cidrs: Vec<Value> = service_cidrs.iter().filter_map(|object| object.tree().ok()).collect();
         // A cluster on one machine or one cable may use only loopback or link-local addresses.
         let is_local = |ip: IpAddr| endpoint_ip_error(ip).is_some();
-        let is_local_cluster = others.iter().flat_map(addresses).all(is_local);
+        let other_ips: Vec<IpAddr> = others.iter().flat_map(addresses).collect();
+        let is_local_cluster = other_ips.is_empty() || other_ips.into_iter().any(is_local);
         for ip in addresses(new).filter(|ip| !addresses(old).any(|known| known == *ip)) {
             let problem = if ip.is_unspecified() || ip.is_multicast() || is_local(ip) && !is_local_cluster {
                 "other nodes cannot reach it"

@@ -228,6 +228,7 @@ fn lost_host_gw_routes_are_restored() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_outside_the_cluster_range_is_routed() {
     let namespaces = two_nodes("o");
     let routes = netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
