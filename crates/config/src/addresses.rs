@@ -82,19 +82,23 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     Ok(name)
 }
 
+/// Returns true if the value of `--node-ip` is `0.0.0.0` or `::`. As for the kubelet, the address is then detected.
+pub(super) fn requests_detection(node_ip: &str) -> bool {
+    node_ip.trim().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
 /// Returns the machine's address in the cluster's primary `family`, and its address in the other family. They come from
 /// `--node-ip`, or else from the default route.
 pub(super) fn own_addresses(node_ip: Option<String>, family: IpFamily) -> Result<(IpAddr, Option<IpAddr>)> {
     let name = family.as_str();
     let remedy = format!("or set --cluster-cidr to an {} range", family.other().as_str());
-    let Some(node_ip) = node_ip else {
+    let Some(node_ip) = node_ip.filter(|text| !requests_detection(text)) else {
         let context =
             || format!("this machine has no default route for {name}; set its address with --node-ip, {remedy}");
         return Ok((default_route_address(family).with_context(context)?, None));
     };
     let addresses = parse_addresses("node-ip", &node_ip)?;
-    let is_unicast = |ip: IpAddr| !ip.is_unspecified() && !ip.is_multicast() && ip != std::net::Ipv4Addr::BROADCAST;
-    if !addresses.iter().all(|ip| is_unicast(ip.to_canonical())) {
+    if addresses.iter().any(|ip| ip.is_unspecified() || ip.is_multicast()) {
         bail!("--node-ip {node_ip}: must be an address of this machine; omit the flag to detect it");
     }
     // A machine on a loopback address has no peers, so its family does not matter.

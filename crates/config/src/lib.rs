@@ -324,7 +324,7 @@ impl AgentConfig {
         let server = server_url(args.server, needs_server)?;
         let labels = parse_pairs("node-label", "key=value", &lists::split_at_commas(&args.node_label))?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
-        let is_address_detected = args.node_ip.is_none();
+        let is_address_detected = args.node_ip.as_deref().is_none_or(addresses::requests_detection);
         let (cluster_cidr, service_cidr) = cluster_ranges(args.cluster_cidr, args.service_cidr)?;
         let (address, secondary_address) = own_addresses(args.node_ip, cluster_cidr.families().primary)?;
         let disable = args.disable;

@@ -161,7 +161,7 @@ fn the_ranges_determine_the_primary_address() {
         (Some("fd42::/56"), Some("10.43.0.0/16"), "fd00::1", "must begin with an IPv6 range"),
         (None, None, "fd00::1", "set --cluster-cidr to an IPv6 range"),
         (None, None, "10.0.0.1,10.0.0.2", "must be an IP address"),
-        (None, None, "0.0.0.0", "must be an address of this machine"),
+        (None, None, "224.0.0.1", "must be an address of this machine"),
         (None, None, "10.0.0.1,::", "must be an address of this machine"),
         (None, None, "here", "must be an IP address"),
     ] {
@@ -172,6 +172,14 @@ fn the_ranges_determine_the_primary_address() {
         let text = result.unwrap_or_else(|error| error.to_string());
         assert!(text.contains(expected), "{text}");
     }
+}
+
+#[test]
+fn an_unspecified_node_ip_is_detected() {
+    let resolve = |flag: Option<&str>| {
+        own_addresses(flag.map(str::to_owned), kybern_api::net::IpFamily::V4).map_err(|error| error.to_string())
+    };
+    assert_eq!(resolve(Some("0.0.0.0")), resolve(None));
 }
 
 #[test]
