@@ -1,0 +1,156 @@
+"""A dev cluster with one node, which runs either Kybern's agent or a kubelet on the same containerd."""
+
+import contextlib
+import json
+import os
+import struct
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from .relay import relay
+
+HERE = Path(__file__).resolve().parent
+KUBECTL = os.environ.get("KUBECTL", "kubectl")
+NODE = "node-1"
+
+
+def run(*command, **options):
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=400, **options)
+    if done.returncode:
+        raise RuntimeError(f"{command[:6]} failed: {done.stderr}")
+    return done.stdout
+
+
+def within(seconds, condition):
+    """Returns whether the condition becomes true in time."""
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(1)
+    return True
+
+
+class Lab:
+    def __init__(self, kybern, name, cleanup):
+        self.kybern, self.name, self.cleanup = kybern, name, cleanup
+        self.work = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self.kubelet = self.kubelet_command = None
+        # Further arguments for `kubectl logs`, `exec` and `attach`.
+        self.stream_flags = []
+        self.offset, library = self.work / "offset", self.work / "clock.so"
+        self.offset.write_bytes(bytes(8))
+        run("cc", "-shared", "-fPIC", "-Wl,-z,now", f'-DOFFSET_FILE="{self.offset}"', "-o", library, HERE / "clock.c")
+        self.environment = {**os.environ, "KYBERN_DEV_ISOLATED": "1", "LD_PRELOAD": str(library)}
+        self.netns = f"kybern-{name}-{NODE}"
+        if Path("/var/lib/kybern/dev", name).exists():
+            raise SystemExit(f"the dev cluster {name} exists; delete it, or choose another with --name")
+        self.dev("create", "--servers=1", "--nodes=1", f"--delete-with={os.getpid()}")
+        cleanup.callback(self.dev, "delete")
+        self.kubeconfig = self.dev("kubeconfig").strip()
+        run(kybern, "image", "import", "--name", name, run(HERE.parents[2] / "deploy/web-image.sh").strip())
+        pids = run("ip", "netns", "pids", self.netns).split()
+        commands = run("ps", "-ww", "-o", "args=", "-p", ",".join(pids)).splitlines()
+        agent = next(words for words in map(str.split, commands) if words[1:2] == ["agent"])
+        self.flags = dict(zip(agent, agent[1:], strict=False))
+        self.data = Path(self.flags["--data-dir"])
+
+    def dev(self, verb, *arguments):
+        return run(self.kybern, "dev", verb, "--name", self.name, *arguments, env=self.environment)
+
+    def kubectl(self, *arguments):
+        return run(KUBECTL, "--kubeconfig", self.kubeconfig, *arguments)
+
+    def ctr(self, *arguments):
+        return run("ctr", "--address", self.flags["--run-dir"] + "/containerd.sock", "-n", "k8s.io", *arguments)
+
+    def shift_clock(self, seconds):
+        with self.offset.open("r+b") as file:
+            file.write(struct.pack("q", seconds))
+
+    def stop_node(self):
+        """Stops the agent or the kubelet. The containers keep running."""
+        if self.kubelet:
+            self.kubelet.kill()
+            self.kubelet.wait()
+        else:
+            self.dev("stop", NODE)
+
+    def start_node(self):
+        if not self.kubelet_command:
+            self.dev("start", NODE)
+            return
+        with (self.work / "kubelet.log").open("a") as log:
+            self.kubelet = subprocess.Popen(self.kubelet_command, env=self.environment, stdout=log, stderr=log)
+
+    def write(self, name, content):
+        (self.work / name).write_text(content if isinstance(content, str) else json.dumps(content))
+        return str(self.work / name)
+
+    def replace_agent(self, kubelet):
+        """Starts a kubelet with the agent's certificate, containerd and CNI plugin."""
+        self.stop_node()
+        root = self.data / "reference"
+        root.mkdir()
+        run("mount", "--bind", "--make-private", root, root)
+        run("mount", "--make-shared", root)
+        cgroups = Path("/sys/fs/cgroup")
+        for hierarchy in [cgroups] if (cgroups / "cgroup.controllers").exists() else cgroups.iterdir():
+            (hierarchy / self.flags["--cgroup-root"]).mkdir(parents=True, exist_ok=True)
+        admin = json.loads(self.kubectl("config", "view", "--raw", "-o=json"))
+        kubeconfig, pem = json.loads(json.dumps(admin)), str(self.data / "pki/node.pem")
+        kubeconfig["clusters"][0]["cluster"]["server"] = self.flags["--server"]
+        kubeconfig["users"][0]["user"] = {"client-certificate": pem, "client-key": pem}
+        self.kubelet_command = [
+            *("setpriv", "--pdeathsig=KILL", "nsenter", f"--net=/run/netns/{self.netns}"),
+            *(HERE / "confine.sh", self.flags["--run-dir"], kubelet, f"--root-dir={root}", f"--cert-dir={root}/pki"),
+            "--containerd=/run/node/containerd.sock",
+            "--node-ip=" + self.flags["--node-ip"],
+            "--kubeconfig=" + self.write("kubeconfig", kubeconfig),
+            "--config=" + self.write("config", self.kubelet_config(root)),
+        ]
+        self.start_node()
+        self.cleanup.callback(self.stop_node)
+        state = "-o=jsonpath={.status.daemonEndpoints.*.Port} {.status.conditions[?(@.type=='Ready')].status}"
+        if not within(120, lambda: self.kubelet.poll() or self.kubectl("get", "node", NODE, state) == "10250 True"):
+            self.stop_node()
+        if self.kubelet.poll():
+            raise SystemExit("the kubelet did not start:\n" + (self.work / "kubelet.log").read_text()[-4000:])
+        url = self.cleanup.enter_context(relay(admin, (self.flags["--node-ip"], 10250)))
+        admin["clusters"][0]["cluster"] = {"server": url}
+        self.stream_flags = ["--kubeconfig", self.write("relay", admin)]
+
+    def kubelet_config(self, root):
+        config_map = ["-n", "kube-system", "configmap/extension-apiserver-authentication"]
+        client_ca = self.write("ca", self.kubectl("get", *config_map, "-o=jsonpath={.data.client-ca-file}"))
+        return {
+            "apiVersion": "kubelet.config.k8s.io/v1beta1",
+            "kind": "KubeletConfiguration",
+            "authentication": {"x509": {"clientCAFile": client_ca}},
+            "containerRuntimeEndpoint": "unix:///run/node/containerd.sock",
+            "cgroupRoot": "/" + self.flags["--cgroup-root"],
+            "clusterDNS": ["10.43.0.10"],
+            "clusterDomain": "cluster.local",
+            "resolvConf": "",
+            "podLogsDir": f"{root}/logs",
+            "volumePluginDir": f"{root}/volume-plugins",
+            "evictionHard": {"memory.available": "100Mi", "nodefs.available": "1Gi"},
+            "imageGCHighThresholdPercent": 100,
+            "failSwapOn": False,
+            "failCgroupV1": False,
+            "makeIPTablesUtilChains": False,
+            "protectKernelDefaults": True,
+            "seccompDefault": True,
+            "featureGates": dict.fromkeys(["ContainerRestartRules", "EnvFiles", "HostnameOverride"], True),
+        }
+
+
+@contextlib.contextmanager
+def start(kybern, name, kubelet=None):
+    with contextlib.ExitStack() as cleanup:
+        lab = Lab(kybern, name, cleanup)
+        if kubelet:
+            lab.replace_agent(kubelet)
+        yield lab
