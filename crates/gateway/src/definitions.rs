@@ -12,11 +12,11 @@
 
 use crate::objects::{KINDS, Kind};
 use kybern_api::ingress::gateway::GROUP;
-use kybern_api::tree::{entries, list};
+use kybern_api::tree::{entries, list, set_if_absent};
 use kybern_json::{Value, json};
 
 /// Must be raised whenever a definition changes, so that clusters get the new one.
-pub const EDITION: u32 = 1;
+pub const EDITION: u32 = 2;
 /// The release of Gateway API that the definitions follow. Other controllers check it.
 const BUNDLE_VERSION: &str = "v1.6.1";
 /// The review of the API, which every definition in a group below `k8s.io` must name.
@@ -27,11 +27,30 @@ const DNS_NAME: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z
 /// Returns the definitions of all kinds.
 ///
 /// # Panics
-/// If `schemas.yaml` is malformed.
+/// If `schemas.yaml` or `descriptions.yaml` is malformed.
 pub fn all() -> Vec<Value> {
     let text = include_str!("schemas.yaml").replace("<dns>", DNS_NAME);
     let schemas: Value = serde_saphyr::from_str(&text).expect("schemas.yaml is valid");
-    KINDS.iter().map(|kind| definition(kind, expand(&schemas[kind.name], &schemas))).collect()
+    let texts: Value = serde_saphyr::from_str(include_str!("descriptions.yaml")).expect("descriptions.yaml is valid");
+    let complete = |kind: &Kind| {
+        let mut schema = expand(&schemas[kind.name], &schemas);
+        describe_fields(&mut schema, kind.name, &texts);
+        definition(kind, schema)
+    };
+    KINDS.iter().map(complete).collect()
+}
+
+fn describe_fields(schema: &mut Value, parent: &str, texts: &Value) {
+    if let Some(items) = schema.get_mut("items") {
+        describe_fields(items, parent, texts);
+    }
+    let Some(fields) = schema.get_mut("properties").and_then(Value::as_object_mut) else { return };
+    for (name, field) in fields.iter_mut() {
+        if let Some(text) = texts.get(format!("{parent}.{name}").as_str()).or(texts.get(name.as_str())) {
+            set_if_absent(field, "description", text.clone());
+        }
+        describe_fields(field, name, texts);
+    }
 }
 
 fn definition(kind: &Kind, mut schema: Value) -> Value {
@@ -143,14 +162,17 @@ mod tests {
 
     fn assert_typed(schema: &Value, path: &str) {
         assert!(schema["type"].is_string(), "{path} names a schema that does not exist");
-        entries(schema, "properties").for_each(|(name, field)| assert_typed(field, &format!("{path}.{name}")));
+        for (name, field) in entries(schema, "properties") {
+            assert!(field["description"].is_string() || !path.contains('.'), "{path}.{name} has no description");
+            assert_typed(field, &format!("{path}.{name}"));
+        }
         if let Some(items) = schema.get("items") {
             assert_typed(items, path);
         }
     }
 
     #[test]
-    fn every_field_has_a_type() {
+    fn every_field_has_a_type_and_a_description() {
         for (kind, definition) in KINDS.iter().zip(all()) {
             assert_typed(&definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"], kind.name);
         }

@@ -1,17 +1,21 @@
 //! The CustomResourceDefinitions that a cluster has without installing anything.
 //!
-//! A new leader creates the missing ones in the background, and updates those of an older Kybern. It never deletes one.
+//! The leader creates the missing ones in the background, and updates those of an older Kybern. It never deletes one.
 //! A user's own copy wins: Kybern leaves a definition alone once someone else has created it or changed its spec. It
 //! also gives up the ownership of the fields, so that a server-side apply of such a copy has no conflicts.
 
 use anyhow::{Context, Result};
 use kybern_api::error::Reason;
+use kybern_api::kind::KindDef;
 use kybern_api::tree::{list, text};
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_config::Component;
 use kybern_json::{Value, json};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The definitions that belong to one component.
 struct BuiltInCrds {
@@ -38,9 +42,47 @@ pub(super) const FIELD_MANAGER: &str = "kybern-built-in-crds";
 const ANNOTATION: &str = "kybern.io/built-in";
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// The time that a user has to replace a deleted definition with another copy.
+pub(super) const RESTORE_DELAY: Duration = Duration::from_secs(30);
+
+/// Calls [`ensure_all`], and does so again `delay` after a custom kind has disappeared.
+pub(super) async fn maintain(
+    writer: &Writer,
+    disabled_components: &[Component],
+    mut kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
+    delay: Duration,
+) {
+    loop {
+        let known = kinds.borrow_and_update().clone();
+        let ensure = async {
+            ensure_all(writer, disabled_components).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = ensure => {}
+            Some(()) = wait_for_removal(&mut kinds, known) => tokio::time::sleep(delay).await,
+        }
+    }
+}
+
+/// Returns None if the API server has stopped.
+async fn wait_for_removal(
+    kinds: &mut watch::Receiver<Arc<[Arc<KindDef>]>>,
+    mut known: Arc<[Arc<KindDef>]>,
+) -> Option<()> {
+    loop {
+        kinds.changed().await.ok()?;
+        let current = kinds.borrow_and_update().clone();
+        let names: HashSet<_> = current.iter().map(|def| (&def.group, &def.plural)).collect();
+        if known.iter().any(|def| !names.contains(&(&def.group, &def.plural))) {
+            return Some(());
+        }
+        known = current;
+    }
+}
 
 /// Creates or updates the definitions of all enabled components. Retries until that has succeeded.
-pub(super) async fn ensure_all(writer: &Writer, disabled_components: &[Component]) {
+async fn ensure_all(writer: &Writer, disabled_components: &[Component]) {
     let enabled = BUILT_IN_CRDS.iter().filter(|crds| !disabled_components.contains(&crds.component));
     let mut tasks = Vec::new();
     for crds in enabled {
@@ -118,8 +160,13 @@ fn owns_spec(definition: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kybern_client::transport::APPLY_PATCH;
-    use kybern_testkit::TestServer;
+    use kybern_client::informer::Informer;
+    use kybern_client::transport::{APPLY_PATCH, Selection};
+    use kybern_testkit::{TestServer, wait_until};
+    use tokio_util::sync::CancellationToken;
+
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1";
 
     const NAME: &str = "widgets.example.org";
 
@@ -153,5 +200,112 @@ mod tests {
         let path = ObjectPath { resource: &resource, namespace: "", name: NAME, subresource: "" };
         Writer::new(server.admin(), "user", 0).patch(path, APPLY_PATCH, &widgets("own")).await.unwrap();
         assert_eq!(ensure_edition(4, "fourth").await.0, "own");
+    }
+
+    /// Changes a definition or its status. Returns the error, or nothing.
+    async fn edit(server: &TestServer, name: &str, change: impl Fn(&mut Value)) -> String {
+        let path = format!("{DEFINITIONS}/{name}");
+        let mut definition = server.call("GET", &path, &Value::Null).await.json();
+        change(&mut definition);
+        let response = server.call("PUT", &path, &definition).await.json();
+        text(&response, "message").into()
+    }
+
+    /// Stands in for the controller that accepts a definition's names.
+    async fn establish(server: &TestServer, name: &str) {
+        let accept = |definition: &mut Value| {
+            definition["status"]["acceptedNames"] = definition["spec"]["names"].clone();
+            definition["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
+        };
+        assert_eq!(edit(server, &format!("{name}/status"), accept).await, "");
+        let is_served = |def: &Arc<KindDef>| name.starts_with(&format!("{}.", def.plural));
+        server.server.custom_kinds().wait_for(|kinds| kinds.iter().any(is_served)).await.unwrap();
+    }
+
+    /// Starts a server with a TCPRoute, and with a Gateway that has `spec.tls`.
+    async fn server_with_gateway(class: &str) -> TestServer {
+        let server = TestServer::start().await;
+        let writer = Writer::new(server.admin(), FIELD_MANAGER, 0);
+        for definition in kybern_gateway::definitions::all() {
+            if ["GatewayClass", "Gateway", "TCPRoute", "UDPRoute"].contains(&text(&definition, "spec.names.kind")) {
+                ensure(&writer, &definition, 1).await.unwrap();
+                establish(&server, text(&definition, "metadata.name")).await;
+            }
+        }
+        let listeners = json!([{"name": "web", "protocol": "HTTP", "port": 80}]);
+        let gateway = json!({"gatewayClassName": class, "listeners": listeners, "tls": {"frontend": {"default": {}}}});
+        for (kind, path, spec) in [
+            ("GatewayClass", "gatewayclasses", json!({"controllerName": "kybern.io/gateway"})),
+            ("Gateway", "namespaces/default/gateways", gateway),
+            (
+                "TCPRoute",
+                "namespaces/default/tcproutes",
+                json!({"rules": [{"backendRefs": [{"name": "a", "port": 1}]}]}),
+            ),
+        ] {
+            let api_version = "gateway.networking.k8s.io/v1";
+            let object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "own"}, "spec": spec});
+            let response = server.call("POST", &format!("{GATEWAY_API}/{path}"), &object).await.json();
+            assert_eq!(response["kind"], kind, "{response}");
+        }
+        server
+    }
+
+    async fn remove_gateway_field(server: &TestServer, field: &str) -> String {
+        let remove = |definition: &mut Value| {
+            for version in definition["spec"]["versions"].as_array_mut().unwrap().iter_mut() {
+                let fields = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"];
+                fields.as_object_mut().unwrap().remove(field);
+            }
+        };
+        edit(server, "gateways.gateway.networking.k8s.io", remove).await
+    }
+
+    #[tokio::test]
+    async fn an_older_gateway_api_is_refused_only_where_it_would_hide_something() {
+        let server = server_with_gateway("own").await;
+        assert_eq!(remove_gateway_field(&server, "allowedListeners").await, "");
+        let error = remove_gateway_field(&server, "tls").await;
+        assert!(error.contains("lacks the field spec.tls, which Gateway default/own uses"), "{error}");
+        let to_alpha = |definition: &mut Value| definition["spec"]["versions"][0]["name"] = "v1alpha2".into();
+        assert_eq!(edit(&server, "udproutes.gateway.networking.k8s.io", to_alpha).await, "");
+        let error = edit(&server, "tcproutes.gateway.networking.k8s.io", to_alpha).await;
+        assert!(error.contains("lacks the version v1, which TCPRoute default/own needs"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn informers_follow_a_new_schema_for_the_gateways_of_other_controllers() {
+        let server = server_with_gateway("other").await;
+        let resource = Resource::new("gateway.networking.k8s.io", "v1", "gateways");
+        let informer = Informer::start(server.admin(), resource, Selection::default(), None, CancellationToken::new());
+        informer.wait_for_sync().await;
+        assert_eq!(remove_gateway_field(&server, "tls").await, "");
+        wait_until("the field to disappear", async || {
+            let gateway = informer.list()[0].object.tree().unwrap();
+            if gateway["spec"]["tls"].is_null() { Ok(()) } else { Err(gateway) }
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_deleted_definition_is_restored() {
+        let (server, name) = (TestServer::start().await, "helmcharts.helm.cattle.io");
+        let (writer, path) = (Writer::new(server.admin(), FIELD_MANAGER, 0), format!("{DEFINITIONS}/{name}"));
+        let uid = async || {
+            let definition = server.call("GET", &path, &Value::Null).await.json();
+            let is_complete = edition_of(&definition).is_some() && !owns_spec(&definition);
+            if is_complete { Ok(definition["metadata"]["uid"].clone()) } else { Err(definition) }
+        };
+        let delete = async {
+            let first = wait_until("the definition", &uid).await;
+            establish(&server, name).await;
+            server.call("DELETE", &path, &Value::Null).await;
+            edit(&server, name, |definition| definition["metadata"]["finalizers"] = json!([])).await;
+            assert_ne!(wait_until("the new definition", &uid).await, first);
+        };
+        tokio::select! {
+            () = maintain(&writer, &[Component::Gateway], server.server.custom_kinds(), Duration::ZERO) => panic!(),
+            () = delete => {}
+        }
     }
 }

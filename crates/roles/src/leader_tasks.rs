@@ -108,8 +108,9 @@ impl LeaderTasks {
                 async move {
                     cancel.run_until_cancelled(tasks.bootstrap()).await;
                     bootstrapped.cancel();
-                    cancel.run_until_cancelled(tasks.ensure_built_in_crds(term)).await;
-                    cancel.run_until_cancelled(tasks.withdraw_disabled_components(term)).await;
+                    let (crds, withdrawal) =
+                        (tasks.ensure_built_in_crds(term), tasks.withdraw_disabled_components(term));
+                    cancel.run_until_cancelled(futures::future::join(crds, withdrawal)).await;
                 }
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
@@ -231,7 +232,8 @@ impl LeaderTasks {
 
     async fn ensure_built_in_crds(&self, term: u64) {
         let writer = Writer::new(Arc::new(self.api.loopback_transport()), built_in_crds::FIELD_MANAGER, term);
-        built_in_crds::ensure_all(&writer, &self.disabled_components).await;
+        let kinds = self.api.custom_kinds();
+        built_in_crds::maintain(&writer, &self.disabled_components, kinds, built_in_crds::RESTORE_DELAY).await;
     }
 
     async fn withdraw_disabled_components(&self, term: u64) {

@@ -14,6 +14,7 @@ pub mod encryption;
 pub(crate) mod field_ownership;
 mod flow_control_defaults;
 mod gated_fields;
+mod gateway_definitions;
 pub mod keys;
 pub mod kinds;
 pub(crate) mod kubernetes_service;

@@ -218,6 +218,7 @@ impl ObjectWriter<'_> {
         }
         def.strategy.prepare(&self.strategy_context(), &mut obj, Some(&old.tree));
         self.drop_gated_fields(&mut obj, Some(&mut old)).await?;
+        self.prepare_gateway_definition(&mut obj, &old.tree).await?;
         self.validate(&obj, Some(&old.tree))?;
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;

@@ -225,7 +225,8 @@ impl Informer {
         for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
             deleted_names.remove(&name);
-            if old.get(&name).is_none_or(|i| i.object.revision != object.revision) {
+            // A new schema changes the fields of a custom resource, but not its revision.
+            if old.get(&name).is_none_or(|i| i.object.revision != object.revision || i.object.bytes != object.bytes) {
                 changed_items.push(self.build_item(object));
             }
             // There may be many objects, and other tasks must run meanwhile.
