@@ -100,3 +100,46 @@ cases:
     want:
       - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 192.0.2.11 belongs to Service shop/web"}
       - {patch: services shop first /status, with: {status: {loadBalancer: {ingress: null}}}}
+  - name: another namespace needs consent to share an address
+    key: tenant/web
+    with:
+      Service first: &host {spec: {loadBalancerIP: 192.0.2.11}}
+      Service web: &asks {metadata: {namespace: tenant, annotations: {kybern.io/allow-shared-ip: a}}, spec: &guest-spec {loadBalancerIP: 192.0.2.11, ports: [{port: 443}]}}
+    want: [&no-consent {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 192.0.2.11 belongs to Service shop/first; to share it, give both Services the same annotation kybern.io/allow-shared-ip"}]
+  - name: two missing keys are no consent
+    key: tenant/web
+    with: {Service first: *host, Service web: {metadata: {namespace: tenant}, spec: *guest-spec}}
+    want: [*no-consent]
+  - name: namespaces share an address with the same key
+    key: tenant/web
+    with: {Service first: {<<: *host, metadata: {annotations: {metallb.io/allow-shared-ip: a}}}, Service web: *asks}
+    want: [{with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}}}}, {}]
+  - name: an address that an older release has shared stays shared
+    key: tenant/web
+    with:
+      Service first: *host
+      Service web: &guest
+        metadata: {namespace: tenant, creationTimestamp: "2020-01-01T00:00:00Z"}
+        spec: *guest-spec
+        status:
+          loadBalancer: {ingress: [{ip: 192.0.2.11}]}
+          conditions:
+            - {type: kybern.io/Announced, status: "True", reason: AddressOfPool, message: "One node at a time announces the load balancer's addresses", lastTransitionTime: "2030-01-01T00:00:09Z"}
+            - {type: kybern.io/PortsAssigned, status: "True", reason: AddressOfPool, message: 443/TCP, lastTransitionTime: "2030-01-01T00:00:09Z"}
+    want: []
+  - name: without consent, it gets no further port
+    key: tenant/web
+    with: {Service first: *host, Service web: {<<: *guest, spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 443}, {port: 25}]}}}
+    want: [*no-consent, {with: {status: {loadBalancer: {ingress: null}}}}]
+  - name: the first holder keeps its address when it adds the port of another namespace
+    key: shop/first
+    with: &contested {Service first: {spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 80}, {port: 443}]}}, Service web: *guest}
+    want: [{with: {status: {conditions: [{}, {message: "80/TCP, 443/TCP"}]}}}]
+  - name: the later holder then loses the address, although it is older
+    key: tenant/web
+    with: *contested
+    want: [{}, {with: {status: {loadBalancer: {ingress: null}}}}]
+  - name: a Service that moves to another address is a new holder there
+    key: tenant/web
+    with: {Service web: {<<: *guest, spec: {loadBalancerIP: 192.0.2.12}}}
+    want: [{with: {status: {conditions: [{lastTransitionTime: "2030-01-01T00:00:00Z"}, {}]}}}, {}]

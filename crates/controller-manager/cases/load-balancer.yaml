@@ -220,9 +220,14 @@ cases:
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 2390, protocol: TCP}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 2390/TCP is reserved for the nodes"}]
-  - name: the kubelet port of a node is reserved
+  - name: the kubelet port of one node leaves out only that node
+    key: shop/web
+    with: {Node b: {status: {daemonEndpoints: {kubeletEndpoint: {Port: 80}}}}}
+    want: [{with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.10}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
+  - name: the kubelet port of all nodes is reserved
     key: shop/web
     with:
+      Node a: {status: {daemonEndpoints: {kubeletEndpoint: {Port: 10250}}}}
       Node b: {status: {daemonEndpoints: {kubeletEndpoint: {Port: 10250}}}}
       Service web: {spec: {ports: [{port: 10250, protocol: TCP}]}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 10250/TCP is reserved for the nodes"}]

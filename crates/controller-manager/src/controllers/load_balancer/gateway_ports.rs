@@ -37,11 +37,13 @@ pub(crate) fn gateway_port_conflict(
     if reserved_ports::reserved_port(view, wanted, &[])?.is_some() {
         return conflict("is reserved");
     }
-    for item in view.of::<Node>().iter().filter(|_| protocol != PortProtocol::Udp) {
-        let [http, https] = reserved_ports::ingress_ports(&decode::<Node>(item)?);
-        if (number == http && protocol != PortProtocol::Http) || (number == https && protocol != PortProtocol::Tls) {
-            return conflict("is shared with Ingresses, which use another protocol");
-        }
+    let other_protocol = |node: &Node| {
+        let [http, https] = reserved_ports::ingress_ports(node);
+        ((number == http && protocol != PortProtocol::Http) || (number == https && protocol != PortProtocol::Tls))
+            .then_some(())
+    };
+    if protocol != PortProtocol::Udp && reserved_ports::common_to_all_nodes(view, other_protocol)?.is_some() {
+        return conflict("is shared with Ingresses, which use another protocol");
     }
     Ok(None)
 }

@@ -180,7 +180,13 @@ fn plan_service(context: &PlanContext<'_>, item: &Item, peer_ports: &[u16]) -> R
     if let Some(ingress) = changed_ingress(item, &service, desired) {
         status["loadBalancer"] = json!({"ingress": ingress});
     }
-    let own_conditions = scope.map(|scope| own_conditions(&service, scope, context)).unwrap_or_default();
+    let mut own_conditions = scope.map(|scope| own_conditions(&service, scope, context)).unwrap_or_default();
+    // This time says which of the Services on an address had it first.
+    if desired.iter().any(|address| !current.contains(address))
+        && let Some(announced) = own_conditions.iter_mut().find(|condition| condition.type_ == ANNOUNCED_CONDITION)
+    {
+        announced.last_transition_time = context.time();
+    }
     if let Some(conditions) = replace_conditions(&service, &OWN_CONDITIONS, own_conditions) {
         status["conditions"] = json!(conditions);
     }

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy had one
-/// of the Service's ports first.
+/// of the Service's ports first, or the kubelet API has one.
 pub(super) fn addresses(
     view: &View,
     item: &Item,
@@ -42,6 +42,7 @@ pub(super) fn addresses(
     // A class's proxies only listen while an Ingress uses that class.
     let ingress_classes = ingress::classes_in_use(view);
     let (mut node_addresses, mut conflicting_ports) = (BTreeSet::new(), None::<[i32; 2]>);
+    let mut kubelet_port = None;
     for node_item in view.of::<Node>().iter() {
         let metadata = &node_item.object.metadata;
         let node: Node = decode(node_item)?;
@@ -54,6 +55,8 @@ pub(super) fn addresses(
                     .filter(|_| metadata.label(NODE_LABEL) != Some("false"))
                     .unwrap_or_default(),
             );
+        } else if let Some(port) = reserved_ports::kubelet_port(&node).filter(|port| uses_tcp_port(service, *port)) {
+            kubelet_port = Some(port);
         } else if ingress_classes.iter().any(|class| class.is_served_by(metadata))
             && proxy_ports.iter().any(belongs_to_proxy)
         {
@@ -61,6 +64,9 @@ pub(super) fn addresses(
         } else if endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(metadata.name.as_str())) {
             node_addresses.extend(load_balancer_addresses(&node).unwrap_or_default());
         }
+    }
+    if let Some(port) = kubelet_port.filter(|_| node_addresses.is_empty()) {
+        return Ok(Err(format!("port {port}/TCP is reserved for the nodes")));
     }
     if let Some([http, https]) = conflicting_ports.filter(|_| node_addresses.is_empty()) {
         return Ok(Err(format!(

@@ -1,14 +1,14 @@
 //! Assigns addresses from the pools in the ConfigMap [`POOLS_CONFIG_MAP`]. A Service gets the address that it requests,
 //! or else keeps its current one, or else gets the first free one. An address normally belongs to one Service, but
-//! Services that all request the same address share it if their ports differ.
+//! Services that all request the same address share it if their ports differ. Across namespaces, both must agree.
 
 use super::index::{competitors, is_claimed_by_other};
 use super::port_claim::{self, Scope};
-use super::{AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, service_ports};
+use super::{AddressResult, assigned_addresses, conditions, has_ip_family, has_local_traffic_policy, service_ports};
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use kybern_api::load_balancer::{AddressRange, NODE_CLASS, POOL_CLASS, POOLS_CONFIG_MAP, Pools};
+use kybern_api::load_balancer::{ANNOUNCED_CONDITION, AddressRange, NODE_CLASS, POOL_CLASS, POOLS_CONFIG_MAP, Pools};
 use kybern_client::store::Item;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{EventRecord, Plan, reference};
@@ -26,6 +26,9 @@ const ADDRESS_ANNOTATIONS: [&str; 4] = [
     "metallb.universe.tf/loadBalancerIPs",
     "kube-vip.io/loadbalancerIPs",
 ];
+/// Service annotations whose equal values let Services of different namespaces share an address.
+const SHARING_ANNOTATIONS: [&str; 3] =
+    ["kybern.io/allow-shared-ip", "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 /// Returns the pools, and the errors in their ConfigMap.
 pub(super) fn read_pools(view: &View) -> Result<(Pools, Vec<String>), Error> {
@@ -92,9 +95,8 @@ fn requests_pool_address(pools: &Pools, service: &Service) -> bool {
 /// A Service that has or requests addresses.
 struct Claimant {
     key: String,
-    /// If two Services have the same address and cannot share it, the one that has not changed keeps it, or else the
-    /// older one.
-    rank: (bool, Option<Timestamp>, String),
+    /// True if the Service requests the address that it has, and needs no further port.
+    still_shares: bool,
     assigned: Vec<IpAddr>,
     requested: Vec<IpAddr>,
     service: Service,
@@ -108,8 +110,34 @@ impl Claimant {
         let still_shares = requested.iter().any(|address| assigned.contains(address))
             && !has_local_traffic_policy(&service)
             && service_ports(&service).all(|port| port_claim::holds(&service, port, &[Scope::Pool]));
-        let rank = (!still_shares, service.metadata.creation_timestamp.as_ref().map(|t| t.0), key.clone());
-        Ok(Self { key, rank, assigned, requested, service })
+        Ok(Self { key, still_shares, assigned, requested, service })
+    }
+
+    fn is_neighbour_of(&self, other: &Self) -> bool {
+        self.service.metadata.namespace == other.service.metadata.namespace
+    }
+
+    /// Returns true if this Service keeps an address that both have and cannot share. Within a namespace, that is the
+    /// one that has not changed. Otherwise it is the one that had the address first. The older one wins a tie.
+    fn precedes(&self, other: &Self) -> bool {
+        let rank = |own: &Self| -> (bool, Option<Timestamp>, Option<Timestamp>) {
+            let created = own.service.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            let announced = conditions(&own.service).iter().find(|condition| condition.type_ == ANNOUNCED_CONDITION);
+            match self.is_neighbour_of(other) {
+                true => (!own.still_shares, None, created),
+                false => (announced.is_none(), announced.map(|condition| condition.last_transition_time.0), created),
+            }
+        };
+        (rank(self), &self.key) < (rank(other), &other.key)
+    }
+
+    fn has_consent(&self, other: &Self, address: IpAddr) -> bool {
+        match [self, other].map(|own| annotation(&own.service, &SHARING_ANNOTATIONS)) {
+            _ if self.is_neighbour_of(other) => true,
+            // Older releases asked for no consent. Such a Service keeps the ports that it has, but gets no more.
+            [None, None] => self.assigned.contains(&address) && self.still_shares,
+            [own_key, other_key] => own_key == other_key,
+        }
     }
 
     /// Returns true if both Services can share the address. A single node would serve both, so neither may have
@@ -117,12 +145,14 @@ impl Claimant {
     fn can_share(&self, other: &Self, address: IpAddr) -> bool {
         let ports_differ = || !service_ports(&self.service).any(|own| service_ports(&other.service).any(|p| p == own));
         let both = [self, other];
-        both.iter().all(|s| s.requested.contains(&address) && !has_local_traffic_policy(&s.service)) && ports_differ()
+        both.iter().all(|s| s.requested.contains(&address) && !has_local_traffic_policy(&s.service))
+            && ports_differ()
+            && self.has_consent(other, address)
     }
 
     /// Returns the Service that prevents this one from using the address.
     fn conflicting_owner<'a>(&self, others: &'a [Self], address: IpAddr) -> Option<&'a Self> {
-        let has_precedence = |other: &&Self| !(self.assigned.contains(&address) && self.rank < other.rank);
+        let has_precedence = |other: &&Self| !(self.assigned.contains(&address) && self.precedes(other));
         let holds_address = |other: &&Self| other.assigned.contains(&address) && !self.can_share(other, address);
         others.iter().filter(has_precedence).find(holds_address)
     }
@@ -157,7 +187,11 @@ fn choose_addresses(
             return Err(format!("{address} does not match the IP families of the Service"));
         }
         if let Some(owner) = claimant.conflicting_owner(other_services, *address) {
-            return Err(format!("{address} belongs to Service {}", owner.key));
+            let remedy = match claimant.has_consent(owner, *address) {
+                true => String::new(),
+                false => format!("; to share it, give both Services the same annotation {}", SHARING_ANNOTATIONS[0]),
+            };
+            return Err(format!("{address} belongs to Service {}{remedy}", owner.key));
         }
     }
     let pool_name = annotation(&claimant.service, &POOL_ANNOTATIONS);

@@ -20,14 +20,28 @@ pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 pub(super) fn reserved_port(view: &View, service: &Service, peer_ports: &[u16]) -> Result<Option<String>, Error> {
     let slice: Option<EndpointSlice> = view.find(API_SERVER_SLICE.0, API_SERVER_SLICE.1)?;
     let mut tcp_ports: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
-    for item in view.of::<Node>().iter() {
-        tcp_ports.extend(kubelet_port(&decode::<Node>(item)?));
-    }
+    tcp_ports.extend(common_to_all_nodes(view, kubelet_port)?);
     tcp_ports.extend(peer_ports.iter().copied().map(i32::from));
     let is_reserved = |&(port, protocol): &(i32, &str)| {
         RESERVED_PORTS.contains(&(port, protocol)) || (protocol == "TCP" && tcp_ports.contains(&port))
     };
     Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
+}
+
+/// Returns a value if all nodes have it. A node writes its own Node, so it must not decide for the others.
+pub(super) fn common_to_all_nodes<T: PartialEq>(
+    view: &View,
+    value_of: impl Fn(&Node) -> Option<T>,
+) -> Result<Option<T>, Error> {
+    let mut common = None;
+    for item in view.of::<Node>().iter() {
+        let value = value_of(&decode(item)?);
+        if value.is_none() || (common.is_some() && common != value) {
+            return Ok(None);
+        }
+        common = value;
+    }
+    Ok(common)
 }
 
 /// Returns the port of the node's kubelet API, if the node serves it.
