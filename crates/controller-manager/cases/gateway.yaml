@@ -10,6 +10,8 @@ definitions:
     status: {acceptedNames: *gateway, conditions: *established}
   - spec: {group: gateway.networking.k8s.io, scope: Namespaced, versions: *versions, names: &route {plural: httproutes, singular: httproute, kind: HTTPRoute, listKind: HTTPRouteList}}
     status: {acceptedNames: *route, conditions: *established}
+  - spec: {group: gateway.networking.k8s.io, scope: Namespaced, versions: *versions, names: &set {plural: listenersets, singular: listenerset, kind: ListenerSet, listKind: ListenerSetList}}
+    status: {acceptedNames: *set, conditions: *established}
 objects:
   - {kind: Node, metadata: {name: a}}
   - {kind: GatewayClass, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: kybern}, spec: {controllerName: kybern.io/gateway}}
@@ -62,26 +64,25 @@ cases:
       HTTPRoute r: {spec: {hostnames: [a.test, new.test]}}
     want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n"}}}]
   - name: a route for another namespace's host gets an event
-    key: "status "
+    key: "hosts "
     objects:
       - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: own}, spec: {controller: kybern.io/ingress}}
       - {kind: Ingress, apiVersion: networking.k8s.io/v1, metadata: {name: i, namespace: other}, spec: {ingressClassName: own, rules: [{host: a.test}]}}
     want:
       - {event: 'Warning Conflict: on the ports of Ingresses, host "a.test" belongs to Ingress other/i'}
-      - {batch: [{}, {}, {}]}
+      - {create: configmaps kube-system}
   - name: statuses are written
     key: "status "
     want:
       - batch:
           - {with: {status: {conditions: [{reason: Accepted}]}}}
-          - {with: {status: {addresses: [{value: 10.0.0.1}], conditions: [{observedGeneration: 3}, {reason: Programmed}, {reason: ResolvedRefs}]}}}
-          - {with: {status: {parents: [{controllerName: kybern.io/gateway}]}}}
+          - {with: {status: {addresses: [{value: 10.0.0.1}], listeners: [{attachedRoutes: 1}], conditions: [{observedGeneration: 3}, {reason: Programmed}, {reason: ResolvedRefs}]}}}
   - name: a status that was not written is tried again
-    key: "status "
+    key: httproutes ns/r
     before: [0]
-    want: [{batch: [{}, {}, {with: {status: {parents: [{}]}}}]}]
+    want: [{batch: [{with: {status: {parents: [{controllerName: kybern.io/gateway}]}}}]}]
   - name: a route whose status is up to date is not written
-    key: "status "
+    key: httproutes ns/r
     with: &accepted
       HTTPRoute r:
         metadata: {generation: 1}
@@ -92,10 +93,40 @@ cases:
               conditions:
                 - {type: Accepted, reason: Accepted, status: "True", message: "", observedGeneration: 1, lastTransitionTime: "2030-01-01T00:00:00Z"}
                 - {type: ResolvedRefs, reason: ResolvedRefs, status: "True", message: "", observedGeneration: 1, lastTransitionTime: "2030-01-01T00:00:00Z"}
-    want: [{batch: [{}, {}]}]
+    want: []
   - name: an unchanged route gets a new status when its Gateway is deleted
-    key: "status "
+    key: httproutes ns/r
     with: *accepted
     before: [0]
     deleted: [Gateway g]
-    want: [{batch: [{}, {with: {status: {parents: []}}}]}]
+    want: [{batch: [{with: {status: {parents: []}}}]}]
+  - name: one node's own ports take no port from a Gateway
+    key: ns/g
+    objects: [{kind: Node, metadata: {name: b, annotations: {kybern.io/ingress-ports: "443,80"}}, status: {daemonEndpoints: {kubeletEndpoint: {Port: 80}}}}]
+    want: []
+  - name: a listener reserves its host name, but no wildcard
+    key: "hosts "
+    without: [HTTPRoute r]
+    with: &reserving
+      Gateway g:
+        spec:
+          allowedListeners: &all {namespaces: {from: All}}
+          listeners: [{name: a, protocol: HTTP, port: 80, hostname: pay.test, allowedRoutes: *all}, {name: b, protocol: HTTP, port: 80, hostname: "*.test"}]
+    want: [{create: configmaps kube-system, object: {data: {ns: "pay.test\n"}}}]
+  - name: a namespace keeps a listener's host while its route is away
+    key: "hosts "
+    with: *reserving
+    objects: [{kind: ConfigMap, metadata: {name: kybern-ingress-hosts, namespace: kube-system}, data: {shop: pay.test}}]
+    want: [{create: configmaps kube-system, object: {data: {ns: "a.test\n", shop: "pay.test\n"}}}]
+  - name: a reserved host does not change hands when a route attaches
+    key: "hosts "
+    with: {<<: *reserving, HTTPRoute r: {metadata: {namespace: shop}, spec: {parentRefs: [{name: g, namespace: ns}], hostnames: [pay.test]}}}
+    objects: [{kind: ConfigMap, metadata: {name: kybern-ingress-hosts, namespace: kube-system}, data: {ns: pay.test}}]
+    want: [{create: configmaps kube-system, object: {data: {ns: "pay.test\n"}}}]
+  - name: a ListenerSet for another namespace's host gets an event
+    key: "hosts "
+    with: *reserving
+    objects:
+      - {kind: ConfigMap, metadata: {name: kybern-gateway-hosts, namespace: kube-system}, data: {ns: "a.test\npay.test\n"}}
+      - {kind: ListenerSet, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: s, namespace: tenant}, spec: {parentRef: {name: g, namespace: ns}, listeners: [{name: a, protocol: HTTP, port: 80, hostname: a.test}]}}
+    want: [{event: 'Warning Conflict: on the ports of Ingresses, host "a.test" belongs to namespace ns'}]

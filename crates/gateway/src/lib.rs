@@ -6,10 +6,13 @@
 //!
 //! Invariants:
 //! - A reference to another namespace is looked up only after a ReferenceGrant has allowed it.
+//! - A model may be made of any subset of the routes. Listeners never depend on routes, and a route depends on others
+//!   only if both have regular expressions, which count towards their namespace's quota.
 //! - An invalid object affects only the listeners and routes that depend on it.
 
 mod backends;
 pub mod definitions;
+pub mod dependencies;
 pub mod hostname;
 mod listeners;
 mod model;

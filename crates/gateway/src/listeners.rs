@@ -2,7 +2,7 @@
 
 use crate::model::{Cluster, Problem, keep_valid};
 use crate::objects::{Header, Parsed};
-use crate::references::Grants;
+use crate::references::{Grants, allows_namespace};
 use crate::spec;
 use kybern_api::ingress::gateway::GROUP;
 use kybern_api::object::Object;
@@ -59,6 +59,8 @@ pub struct Listener<'a> {
     pub client_validation: Option<ClientValidation>,
     /// The index of each attached route, with the host names that it has on this listener.
     pub routes: Vec<(usize, Vec<&'a str>)>,
+    /// The number of valid attached routes that have been left out of the model. The status counts them too.
+    pub omitted_routes: usize,
     /// The kinds of route that may attach.
     pub(crate) kinds: Vec<&'static str>,
     pub(crate) rejection: Option<Problem>,
@@ -130,6 +132,7 @@ impl<'a> Listener<'a> {
             certificates,
             client_validation,
             routes: Vec::new(),
+            omitted_routes: 0,
             kinds,
             rejection,
             unresolved,
@@ -139,6 +142,11 @@ impl<'a> Listener<'a> {
     /// Returns true if the listener has its port and host name.
     pub fn is_accepted(&self) -> bool {
         self.rejection.is_none()
+    }
+
+    /// Returns true if routes in a namespace may attach.
+    pub fn allows_namespace(&self, namespace: &str, cluster: &dyn Cluster) -> bool {
+        allows_namespace(&self.spec.allowed_routes.namespaces, "Same", self.owner, namespace, cluster)
     }
 
     /// Returns the problem if the listener has lost against another one.

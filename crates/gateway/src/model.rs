@@ -39,7 +39,7 @@ pub trait Cluster {
 }
 
 /// The reason why a condition is false.
-#[derive(Debug, Clone, Hash)]
+#[derive(Debug, Clone)]
 pub struct Problem {
     pub(crate) reason: &'static str,
     pub(crate) message: String,
@@ -144,7 +144,7 @@ impl<'a> Model<'a> {
             &parent.object.spec.allowed_listeners.namespaces,
             "None",
             &parent.object.header,
-            &set.header,
+            &set.header.name.namespace,
             cluster,
         ) {
             true => parent.rejection.as_ref().map(|_| Problem::new("ParentNotAccepted", "the Gateway is not accepted")),

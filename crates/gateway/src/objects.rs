@@ -64,6 +64,11 @@ impl Kind {
         Self { name, plural, versions: &["v1"], short_names: &[], columns, pending_conditions: &[] }
     }
 
+    /// Returns true for the kinds of route.
+    pub fn is_route(&self) -> bool {
+        self.name.ends_with("Route")
+    }
+
     /// Returns the resource in its stored version.
     pub fn resource(&self) -> Resource {
         Resource::new(GROUP, self.versions[0], self.plural)
@@ -135,7 +140,8 @@ pub struct Header {
     pub name: NamespacedName,
     /// The UID.
     pub uid: SmolStr,
-    created: i64,
+    /// The creation time. Older objects win conflicts.
+    pub created: i64,
     /// The access rules from the annotations, if there are any.
     pub access: Option<Arc<Settings>>,
     /// The annotations that are not applied.

@@ -101,20 +101,20 @@ pub(crate) fn target_name(from: &Header, to: &Reference) -> NamespacedName {
     NamespacedName::new(to.namespace.as_ref().unwrap_or(&from.name.namespace).clone(), to.name.clone())
 }
 
-/// Returns true if `owner` lets `other` attach. `default` applies if the rule does not say from where.
+/// Returns true if `owner` lets objects in the namespace `other` attach. `default` applies if the rule does not say from where.
 pub(crate) fn allows_namespace(
     rule: &Namespaces,
     default: &str,
     owner: &Header,
-    other: &Header,
+    other: &str,
     cluster: &dyn Cluster,
 ) -> bool {
     match rule.from.as_deref().unwrap_or(default) {
         "All" => true,
-        "Same" => owner.name.namespace == other.name.namespace,
+        "Same" => owner.name.namespace == other,
         "Selector" => {
             let selector = Selector::from_object(rule.selector.as_ref()).unwrap_or(Selector::Nothing);
-            cluster.namespace(&other.name.namespace).is_some_and(|namespace| selector.matches(&*namespace.metadata))
+            cluster.namespace(other).is_some_and(|namespace| selector.matches(&*namespace.metadata))
         }
         _ => false,
     }

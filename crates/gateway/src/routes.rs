@@ -3,7 +3,7 @@
 use crate::listeners::Listener;
 use crate::model::{Cluster, Model, Problem};
 use crate::objects::Parsed;
-use crate::references::{allows_namespace, target_name};
+use crate::references::target_name;
 use crate::{hostname, spec};
 use kybern_api::ingress::gateway::GROUP;
 use kybern_api::ingress::{MAX_REGEXES_PER_NAMESPACE, PathRegex, RegexQuota};
@@ -26,7 +26,6 @@ pub struct Route<'a> {
 }
 
 /// The result for one reference to a parent that Kybern serves.
-#[derive(Hash)]
 pub(crate) struct Attachment<'a> {
     pub(crate) reference: &'a spec::Reference,
     pub(crate) gateway: usize,
@@ -65,11 +64,7 @@ impl<'a> Route<'a> {
 
     fn validate(&mut self, quota: &mut RegexQuota<'a>, cluster: &mut dyn Cluster) -> Result<(), String> {
         let Parsed { header, spec } = self.object;
-        let matches = spec.rules.iter().flat_map(|rule| &rule.matches);
-        for test in matches
-            .flat_map(|m| m.headers.iter().chain(&m.query_params).chain([&m.path]))
-            .filter(|test| test.is_regex())
-        {
+        for test in spec.regexes() {
             if !quota.admit(&header.name.namespace, &test.value) {
                 return Err(format!(
                     "the routes of a namespace may have {MAX_REGEXES_PER_NAMESPACE} different regular expressions"
@@ -78,18 +73,7 @@ impl<'a> Route<'a> {
             // As in Envoy, an expression is case-sensitive and must match the whole value.
             self.regexes.insert(&test.value, cluster.regex(&format!("(?-i:{})$", test.value))?);
         }
-        let filters = spec.rules.iter().flat_map(spec::Rule::all_filters);
-        let modifiers =
-            filters.flat_map(|filter| filter.request_header_modifier.iter().chain(&filter.response_header_modifier));
-        for spec::Header { name, value } in modifiers.flat_map(|modifier| modifier.set.iter().chain(&modifier.add)) {
-            if FRAMING_HEADERS.iter().any(|framing| name.eq_ignore_ascii_case(framing)) {
-                return Err(format!("a filter cannot set the header {name:?}"));
-            }
-            if value.contains(|c: char| c.is_ascii_control() && c != '\t') {
-                return Err(format!("the value of the header {name:?} has a control character"));
-            }
-        }
-        Ok(())
+        check_header_modifiers(spec)
     }
 
     /// Adds the route to the listeners that the reference selects and that allow it. Returns the reason if it fails.
@@ -111,7 +95,7 @@ impl<'a> Route<'a> {
             }
             is_selected = true;
             if !listener.kinds.contains(&header.kind.name)
-                || !allows_namespace(&own.allowed_routes.namespaces, "Same", listener.owner, header, cluster)
+                || !listener.allows_namespace(&header.name.namespace, cluster)
             {
                 continue;
             }
@@ -136,4 +120,19 @@ impl<'a> Route<'a> {
             _ => self.invalid.clone()?,
         })
     }
+}
+
+pub(crate) fn check_header_modifiers(spec: &spec::Route) -> Result<(), String> {
+    let filters = spec.rules.iter().flat_map(spec::Rule::all_filters);
+    let modifiers =
+        filters.flat_map(|filter| filter.request_header_modifier.iter().chain(&filter.response_header_modifier));
+    for spec::Header { name, value } in modifiers.flat_map(|modifier| modifier.set.iter().chain(&modifier.add)) {
+        if FRAMING_HEADERS.iter().any(|framing| name.eq_ignore_ascii_case(framing)) {
+            return Err(format!("a filter cannot set the header {name:?}"));
+        }
+        if value.contains(|c: char| c.is_ascii_control() && c != '\t') {
+            return Err(format!("the value of the header {name:?} has a control character"));
+        }
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A reference of any kind. The defaults of its group and kind depend on the field.
-#[derive(Debug, Default, PartialEq, Hash, Deserialize, Serialize)]
+#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Reference {
     pub group: Option<SmolStr>,
@@ -143,6 +143,21 @@ pub struct Route {
     pub parent_refs: Box<[Reference]>,
     pub hostnames: Box<[SmolStr]>,
     pub rules: Box<[Rule]>,
+}
+
+impl Route {
+    /// Returns the tests that have a regular expression.
+    pub fn regexes(&self) -> impl Iterator<Item = &ValueMatch> {
+        let matches = self.rules.iter().flat_map(|rule| &rule.matches);
+        matches.flat_map(|m| m.headers.iter().chain(&m.query_params).chain([&m.path])).filter(|test| test.is_regex())
+    }
+
+    /// Returns the references to the backends, followed by those to the mirrors.
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Reference> {
+        let filters = self.rules.iter().flat_map(Rule::all_filters);
+        let mirrors = filters.filter_map(|filter| Some(&filter.request_mirror.as_ref()?.backend_ref));
+        self.rules.iter().flat_map(|rule| &rule.backend_refs).map(|backend| &backend.target).chain(mirrors)
+    }
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]

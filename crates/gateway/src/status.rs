@@ -8,7 +8,6 @@ use kybern_api::ingress::gateway::{CONTROLLER, GROUP};
 use kybern_api::tree::{list, text};
 use kybern_json::{Value, json};
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The features in a GatewayClass's status, sorted as Gateway API requires.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
@@ -42,22 +41,19 @@ fn explicit_condition(name: &str, is_true: bool, reason: &str, message: &str) ->
 }
 
 impl<'a> Model<'a> {
-    /// Calls `visit` with Kybern's part of each object's status, which [`merge`] completes.
-    ///
-    /// Leaves out the routes for which `is_current` returns true. It gets a hash of all that a route's status depends
-    /// on, apart from the route itself.
+    /// Calls `visit` with Kybern's part of each wanted object's status, which [`merge`] completes.
     pub fn visit_statuses(
         &self,
         cluster: &mut dyn Cluster,
-        is_current: &mut dyn FnMut(&Header, u64) -> bool,
+        is_wanted: &dyn Fn(&Header) -> bool,
         visit: &mut dyn FnMut(&'a Header, Value),
     ) {
-        for &class in &self.classes {
+        for &class in self.classes.iter().filter(|class| is_wanted(&class.header)) {
             let accepted = condition("Accepted", reject_parameters(class.spec.parameters_ref.as_ref()).as_ref());
             let features = Vec::from_iter(FEATURES.split(' ').map(|name| json!({"name": name})));
             visit(&class.header, json!({"conditions": [accepted], "supportedFeatures": features}));
         }
-        let mut parents = Vec::from_iter(&self.parents);
+        let mut parents = Vec::from_iter(self.parents.iter().filter(|(_, parent)| is_wanted(&parent.object.header)));
         parents.sort_by_key(|(key, _)| *key);
         for (_, parent) in parents {
             visit(&parent.object.header, self.parent_status(parent, cluster));
@@ -65,14 +61,15 @@ impl<'a> Model<'a> {
         let mut gateways_by_policy = vec![BTreeSet::new(); self.policies.len()];
         for route in &self.routes {
             let unresolved = self.resolve_references(route, &mut gateways_by_policy, cluster);
-            let mut hasher = DefaultHasher::new();
-            (&route.attachments, &unresolved).hash(&mut hasher);
-            if !is_current(&route.object.header, hasher.finish()) {
+            if is_wanted(&route.object.header) {
                 visit(&route.object.header, route_status(route, unresolved.as_ref()));
             }
         }
         let conflict = Problem::new("Conflicted", "an older BackendTLSPolicy has the same target");
         for (policy, gateways) in self.policies.iter().zip(gateways_by_policy) {
+            if !is_wanted(&policy.object.header) {
+                continue;
+            }
             let rejection = policy.is_conflicted.then_some(&conflict).or(policy.invalid.as_ref());
             let conditions = [condition("Accepted", rejection), condition("ResolvedRefs", policy.unresolved.as_ref())];
             let ancestors = Vec::from_iter(gateways.into_iter().map(|index| {
@@ -137,6 +134,7 @@ impl<'a> Model<'a> {
         ];
         let kinds = Vec::from_iter(listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})));
         let routes = listener.routes.iter().filter(|(index, _)| self.routes[*index].invalid.is_none()).count();
+        let routes = routes + listener.omitted_routes;
         json!({"name": listener.spec.name, "supportedKinds": kinds, "attachedRoutes": routes, "conditions": conditions})
     }
 
@@ -147,17 +145,15 @@ impl<'a> Model<'a> {
         gateways_by_policy: &mut [BTreeSet<usize>],
         cluster: &mut dyn Cluster,
     ) -> Option<Problem> {
-        let rules = || route.object.spec.rules.iter().filter(|_| route.is_served());
-        let filters = || rules().flat_map(|rule| rule.all_filters());
-        let unsupported = filters().find(|filter| !filter.is_supported());
+        let rules = route.object.spec.rules.iter().filter(|_| route.is_served());
+        let unsupported = rules.flat_map(|rule| rule.all_filters()).find(|filter| !filter.is_supported());
         let mut unresolved = unsupported.map(|filter| {
             Problem::new(
                 "InvalidKind",
                 format!("{:?} filters are not supported, so their requests fail", filter.r#type),
             )
         });
-        let mirrors = filters().filter_map(|filter| Some(&filter.request_mirror.as_ref()?.backend_ref));
-        let references = rules().flat_map(|rule| &rule.backend_refs).map(|backend| &backend.target).chain(mirrors);
+        let references = route.object.spec.backends().filter(|_| route.is_served());
         let backends = keep_valid(
             references.map(|reference| self.backend(&route.object.header, reference, cluster)),
             &mut unresolved,

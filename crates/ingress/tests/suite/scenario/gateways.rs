@@ -77,7 +77,7 @@ impl Cluster {
         self.assign_addresses().await;
         let (items, mut status) = (self.items(), Value::Null);
         let model = Model::new(&Vec::from_iter(&items), self);
-        model.visit_statuses(self, &mut |_, _| false, &mut |object, new| {
+        model.visit_statuses(self, &|_| true, &mut |object, new| {
             if object.kind.name == kind && format!("{}/{}", object.name.namespace, object.name.name) == key {
                 status = status::merge(&Value::Null, new, 1, "").unwrap_or_default();
             }
