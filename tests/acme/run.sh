@@ -4,37 +4,12 @@
 #   tests/acme/run.sh [KYBERN]                 by default the binary that deploy/setup.sh builds
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../../deploy/env.sh"
-. "$here/../support/prerequisites.sh"
-kybern=${1:-$program_dir/kybern} name=acme
-[ -x "$kybern" ] || die "$kybern does not exist; build it with deploy/setup.sh"
-export KYBERN_DEV_ISOLATED=1
-provide KUBECTL recent_kubectl
-for package in pebble chromium curl openssl; do provide_package $package command -v $package; done
+name=acme
+# shellcheck source=tests/acme/common.sh
+. "$here/common.sh"
+provide_package chromium command -v chromium
 provide_package libnss3-tools command -v certutil
-work=$(mktemp -d) helpers=()
-inside=(nsenter "--net=/run/netns/kybern-$name-server-1")
 
-clean_up() {
-  kill -KILL "${helpers[@]}" 2>/dev/null || true
-  "$kybern" dev delete --name $name >/dev/null
-  rm -rf "$work"
-}
-trap clean_up EXIT
-
-# Runs a command until its output matches: PATTERN COMMAND...
-expect() {
-  for _ in $(seq 120); do
-    "${@:2}" >"$work/output" 2>&1 || true
-    if grep -E "$1" "$work/output"; then return; fi
-    sleep 1
-  done
-  "$KUBECTL" get events --all-namespaces >&2
-  die "${*:2} does not print $1: $(cat "$work/output")"
-}
-request() { "${inside[@]}" curl --silent --show-error --noproxy '*' --max-time 20 "$@"; }
-# Fetches a site from one address, and trusts only the CA's root: HOST ADDRESS OPTION...
-fetch() { request --cacert "$work/root.pem" --resolve "$1:443:$2" "https://$1/" "${@:3}"; }
 serial() { fetch shop.test "$1" --write-out '%{certs}' | openssl x509 -noout -serial; }
 new_serial() { serial "$1" | grep -vx "$first_serial"; }
 set_dns() { request --fail --data "{\"host\": \"$1\", \"addresses\": [\"$2\"]}" http://127.0.0.1:8055/add-a; }
@@ -49,49 +24,30 @@ create_ingress() {
 }
 current_leader() { "$kybern" server list | awk '$NF == "leader" { print $1 }'; }
 
-"$kybern" dev delete --name $name >/dev/null
-"$kybern" dev create --name $name --servers 3 --nodes 2
-KUBECONFIG=$("$kybern" dev kubeconfig --name $name)
-export KUBECONFIG
-"$kybern" image import --name $name "$("$here/../../deploy/web-image.sh")"
-"$KUBECTL" run web --image kybern.local/web:1 --image-pull-policy Never
-"$KUBECTL" expose pod web --port 80 --target-port 8080
-node1=$("$KUBECTL" get node node-1 --output 'jsonpath={.status.addresses[?(@.type=="InternalIP")].address}')
-node2=${node1%.*}.22 ca=${node1%.*}.11 pool=${node1%.*}.200
+create_cluster --servers 3 --nodes 2
+node2=${node1%.*}.22 pool=${node1%.*}.200
 
-say "starting the CA, whose certificates last for 150 seconds"
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -addext "subjectAltName=IP:$ca" \
-  -keyout "$work/pebble.key" -out "$work/pebble.crt" 2>/dev/null
-cat >"$work/pebble.json" <<END
-{"pebble": {"listenAddress": "$ca:14000", "managementListenAddress": "$ca:15000", "httpPort": 80,
-  "certificate": "$work/pebble.crt", "privateKey": "$work/pebble.key", "certificateValidityPeriod": 150}}
-END
 # Other names lead to the CA's own address, where port 80 is closed.
 "${inside[@]}" pebble-challtestsrv -dns01 127.0.0.1:8053 -management 127.0.0.1:8055 -defaultIPv4 "$ca" -defaultIPv6 '' \
   -http01 '' -https01 '' -tlsalpn01 '' >/dev/null &
 helpers+=($!)
-PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 "${inside[@]}" pebble -config "$work/pebble.json" -dnsserver 127.0.0.1:8053 \
-  >"$work/pebble.log" &
-pebble=$! helpers+=($!)
-disown -a
-expect BEGIN request --cacert "$work/pebble.crt" "https://$ca:15000/roots/0"
-cp "$work/output" "$work/root.pem"
+start_pebble 127.0.0.1:8053 150
+pebble=${helpers[-1]}
 for entry in "shop $node1" "private $node2" "gateway $node2" "set $node1" "pool $pool"; do
   set_dns "${entry% *}.test" "${entry#* }"
 done
-"$KUBECTL" --namespace kube-system create configmap kybern-acme --from-literal email=admin@shop.test \
-  --from-literal "directory=https://$ca:14000/dir" --from-file "ca.crt=$work/pebble.crt"
+configure_acme
 
 say "the leader is killed during an order, and the next one completes it"
 leader=$(current_leader)
 create_ingress shop --annotation kybern.io/force-ssl-redirect=true
 "$KUBECTL" --namespace kube-system wait --for create configmap/kybern-acme-challenges --timeout 120s
-kill -STOP $pebble
+kill -STOP "$pebble"
 "$kybern" dev kill --name $name "$leader"
 "$kybern" dev stop --name $name "$leader"
 expect "^server-[^${leader#server-}]" current_leader
 expect NotFound "$KUBECTL" get secret shop
-kill -CONT $pebble
+kill -CONT "$pebble"
 for node in "$node1" "$node2"; do expect '^web$' fetch shop.test "$node"; done
 [ "$(grep -c 'Added order' "$work/pebble.log")" = 1 ] || die "the CA has had more than one order"
 first_serial=$(serial "$node1")

@@ -21,8 +21,15 @@ bases:
           - &https {name: https, protocol: HTTPS, port: 443, hostname: a.test, allowedRoutes: *all, tls: {certificateRefs: [{name: cert}]}}
     Service ns/gateway-g:
       metadata: {labels: {service.kubernetes.io/service-proxy-name: kybern-gateway}}
-      spec: {ports: [{name: http-80, port: 80}, {name: tls-443, port: 443}, {name: tls-8443, port: 8443}]}
+      spec: {ports: [{name: http-80, port: 80}, {name: tls-443, port: 443}, {name: tls-8443, port: 8443}, {name: http-8080, port: 8080}]}
       status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}
+  zones:
+    ConfigMap kube-system/kybern-acme:
+      data:
+        dns-zones: |
+          - {zone: a.test, namespaces: [ns], cloudflare: {secret: named}}
+          - {zone: a.test, domains: [pay.a.test], namespaces: [shop], cloudflare: {secret: shop}}
+          - {zone: acme.test, domains: [b.test, c.test], namespaces: ["*"], rfc2136: {server: 192.0.2.53, keyName: k, secret: open}}
   foreign-host:
     Gateway ns/g: {spec: {listeners: [*http, {<<: *https, hostname: c.test}]}}
   pool:
@@ -64,7 +71,7 @@ cases:
     with: settings ingress
     objects:
       Ingress ns/more: {metadata: *acme, spec: {ingressClassName: kybern, tls: [{hosts: [b.test, c.test, "*.a.test"], secretName: cert}]}}
-    want: [order ns/cert a.test b.test on nodes, without a wildcard, "c.test: the namespace does not own the host"]
+    want: [order ns/cert a.test b.test on nodes, a wildcard needs DNS validation, "c.test: the namespace does not own the host"]
   - name: a wildcard may bring its own certificate
     with: settings ingress
     objects:
@@ -126,3 +133,50 @@ cases:
     with: settings gateway pool set
     objects: {Gateway ns/g: {spec: {allowedListeners: null}}}
     want: [does not serve it]
+  - name: a ListenerSet does not get a host that the Gateway serves on the same port
+    with: settings gateway set
+    objects:
+      Gateway ns/g: {spec: {listeners: [{<<: *https, hostname: "*.test"}]}}
+      HTTPRoute ns/site: {spec: {parentRefs: [*g], hostnames: [b.test]}}
+    want: [does not own the host]
+  - name: the HTTP listener of a pool address must have port 80
+    with: settings gateway pool
+    objects: {Gateway ns/g: {spec: {listeners: [{<<: *http, port: 8080}, *https]}}}
+    want: [add an HTTP listener on port 80]
+
+  - name: a wildcard replaces the hosts that it matches
+    with: settings zones ingress
+    objects:
+      ConfigMap kube-system/kybern-ingress-hosts: {data: {ns: a.test x.a.test y.x.a.test}}
+      Ingress ns/web: {spec: {tls: [{hosts: [a.test, "*.a.test", x.a.test, y.x.a.test], secretName: cert}]}}
+    want: ["order ns/cert *.a.test a.test y.x.a.test on named"]
+  - name: a wildcard needs the namespace's name for the longest matching domain
+    with: settings zones ingress
+    objects: {Ingress ns/web: {spec: {tls: [{hosts: ["*.b.test", "*.pay.a.test", "*.test", "*.xa.test"], secretName: cert}]}}}
+    want: [needs DNS validation, needs DNS validation, needs DNS validation, needs DNS validation]
+  - name: a zone for all namespaces validates only their own hosts
+    with: settings zones ingress
+    objects: {Ingress ns/web: {spec: {tls: [{hosts: [b.test, c.test], secretName: cert}]}}}
+    want: [order ns/cert b.test on open, does not own the host]
+  - {name: such a zone does not validate the hosts of a pool address, with: settings zones gateway foreign-host pool, want: [order ns/cert c.test on pool]}
+  - name: a wildcard listener needs neither a route nor port 80
+    with: settings zones gateway
+    objects: &wildcard {Gateway ns/g: {spec: {listeners: [{<<: *https, hostname: "*.a.test"}]}}}
+    want: ["order ns/cert *.a.test on named"]
+  - {name: nor does it on a pool address, with: settings zones gateway pool, objects: *wildcard, want: ["order ns/cert *.a.test on named"]}
+  - name: a ListenerSet does not get its Gateway's zones
+    with: settings zones gateway set
+    objects: {ListenerSet other/set: {spec: {listeners: [{<<: *https, hostname: "*.a.test"}]}}}
+    want: [needs DNS validation]
+  - name: a misspelt field of a zone is an error
+    with: settings
+    objects: {ConfigMap kube-system/kybern-acme: {data: {dns-zones: "[{zone: a.test, domain: [x.a.test], namespaces: [ns], cloudflare: {secret: s}}]"}}}
+    want: ["unknown field `domain`"]
+  - name: a zone needs its namespaces
+    with: settings
+    objects: {ConfigMap kube-system/kybern-acme: {data: {dns-zones: "[{zone: a.test, cloudflare: {secret: s}}]"}}}
+    want: ["missing field `namespaces`"]
+  - name: a zone needs a provider
+    with: settings
+    objects: {ConfigMap kube-system/kybern-acme: {data: {dns-zones: "[{zone: a.test, namespaces: [ns]}]"}}}
+    want: ["dns-zones: zone a.test: it needs either cloudflare or rfc2136"]

@@ -12,6 +12,7 @@ use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use jiff::fmt::rfc2822::DateTimeParser;
 use kybern_api::environment::Clock;
 use kybern_client::http::{ExternalClient, TrustSource, tls_config_with_trust};
+use kybern_json::Value;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,10 @@ pub(crate) struct LastResponse {
 }
 
 impl LastResponse {
+    pub(crate) fn is_success(self) -> bool {
+        self.status.is_some_and(|status| status.is_success())
+    }
+
     /// Returns true if repeating the request would not help.
     pub(crate) fn is_refusal(self) -> bool {
         self.status.is_some_and(|status| status.is_client_error())
@@ -48,6 +53,13 @@ impl CaClient {
         let trust = settings.roots.as_ref().map_or(TrustSource::System, |pem| TrustSource::Pem(pem.as_bytes()));
         let tls = tls_config_with_trust(trust, &[]).ok().context("the server lacks the package ca-certificates")?;
         Ok(Self { client: Arc::new(ExternalClient::new(Some(tls))), clock, last })
+    }
+
+    /// Fetches a document that needs no account.
+    pub(crate) async fn get(&self, url: &str) -> Result<Value> {
+        let mut response = self.request(Request::get(url).body(BodyWrapper::default())?).await?;
+        ensure!(response.parts.status.is_success(), "the CA responds with {}", response.parts.status);
+        Ok(kybern_json::from_slice(&response.body.into_bytes().await.map_err(|error| anyhow!(error))?)?)
     }
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse> {

@@ -45,6 +45,8 @@ pub struct Config {
     pub ids: Arc<dyn IdGenerator>,
     /// The delays.
     pub delays: Delays,
+    /// The URL of Cloudflare's API.
+    pub cloudflare_api: String,
 }
 
 impl Config {
@@ -61,11 +63,20 @@ pub struct Delays {
     pub debounce: Duration,
     /// The time that the proxies have to learn of a challenge.
     pub propagation: Duration,
+    /// The time that one attempt waits for the name servers to have its TXT records.
+    pub dns_timeout: Duration,
+    /// The further time for a name server's other locations, which the CA may reach instead.
+    pub dns_propagation: Duration,
 }
 
 impl Default for Delays {
     fn default() -> Self {
-        Self { debounce: Duration::from_secs(2), propagation: Duration::from_secs(3) }
+        Self {
+            debounce: Duration::from_secs(2),
+            propagation: Duration::from_secs(3),
+            dns_timeout: Duration::from_secs(90),
+            dns_propagation: Duration::from_secs(10),
+        }
     }
 }
 
@@ -86,6 +97,7 @@ pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, ()> 
             tasks: JoinSet::new(),
             running: HashMap::new(),
             api_failures: HashMap::new(),
+            shared_account_lock: Arc::default(),
         };
         cancel.run_until_cancelled(controller.run()).await;
         controller.tasks.shutdown().await;
@@ -93,7 +105,8 @@ pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, ()> 
 }
 
 struct RunningOrder {
-    request: Request,
+    /// None for upkeep.
+    request: Option<Request>,
     directory: String,
     task: AbortHandle,
 }
@@ -108,6 +121,7 @@ struct Controller {
     running: HashMap<SmolStr, RunningOrder>,
     /// The retry time and the error of each namespace whose last attempt could not be recorded.
     api_failures: HashMap<SmolStr, (i64, String)>,
+    shared_account_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Controller {
@@ -139,6 +153,11 @@ impl Controller {
         let (records, now) = (self.list_records(&snapshot).await?, self.config.now());
         let mut plan = Plan::new(&snapshot, &records, now);
         self.stop_outdated_orders(&plan);
+        self.api_failures.retain(|namespace, _| {
+            plan.orders.iter().any(|(own, _)| own.secret.namespace == *namespace)
+                || plan.upkeep.iter().any(|own| own.namespace == *namespace)
+        });
+        self.start_upkeep(&mut plan, now);
         self.start_orders(&mut plan, now);
         self.event_times.record(&self.events, &plan.problems, now);
         self.update_config_maps(&snapshot, &plan).await?;
@@ -161,8 +180,9 @@ impl Controller {
     /// Stops the orders for another CA, and those with a host that the namespace has given up or lost.
     fn stop_outdated_orders(&self, plan: &Plan) {
         for (namespace, order) in &self.running {
-            let current = plan.requests.get(namespace).and_then(|requests| requests.get(&order.request.secret.name));
-            if current.is_none_or(|current| !current.sites.is_superset(&order.request.sites))
+            let Some(request) = &order.request else { continue };
+            let current = plan.requests.get(namespace).and_then(|requests| requests.get(&request.secret.name));
+            if current.is_none_or(|current| !current.sites.is_superset(&request.sites))
                 || plan.settings.as_ref().is_none_or(|settings| settings.directory != order.directory)
             {
                 order.task.abort();
@@ -170,8 +190,23 @@ impl Controller {
         }
     }
 
+    /// Leaves half of the slots to the orders, because a provider that is down makes each attempt slow.
+    fn start_upkeep(&mut self, plan: &mut Plan, now: i64) {
+        let Some(settings) = &plan.settings else { return };
+        for upkeep in std::mem::take(&mut plan.upkeep) {
+            let namespace = upkeep.namespace.clone();
+            let count = self.running.values().filter(|own| own.request.is_none()).count();
+            if let Some((retry_at, _)) = self.api_failures.get(&namespace).filter(|(time, _)| *time > now) {
+                plan.deadlines.push(*retry_at);
+            } else if count < MAX_CONCURRENT_ORDERS / 2 && !self.running.contains_key(&namespace) {
+                let task = self.tasks.spawn(upkeep.run(self.config.clone(), settings.clone()));
+                self.running
+                    .insert(namespace, RunningOrder { request: None, directory: settings.directory.clone(), task });
+            }
+        }
+    }
+
     fn start_orders(&mut self, plan: &mut Plan, now: i64) {
-        self.api_failures.retain(|namespace, _| plan.orders.iter().any(|(own, _)| own.secret.namespace == *namespace));
         let Some(settings) = plan.settings.clone() else { return };
         for (request, record) in std::mem::take(&mut plan.orders) {
             let namespace = request.secret.namespace.clone();
@@ -190,9 +225,13 @@ impl Controller {
                     request: request.clone(),
                     record,
                     last_response: Arc::default(),
+                    shared_account_lock: self.shared_account_lock.clone(),
                 };
                 let task = self.tasks.spawn(task.run());
-                self.running.insert(namespace, RunningOrder { request, directory: settings.directory.clone(), task });
+                self.running.insert(
+                    namespace,
+                    RunningOrder { request: Some(request), directory: settings.directory.clone(), task },
+                );
             }
         }
     }

@@ -1,16 +1,16 @@
 //! Finds the requests of Gateways and ListenerSets.
 
-use crate::requests::{Collector, NO_TLS, NOT_OWNED, NOT_SERVED, Rejection};
+use crate::requests::{Collector, NO_TLS, NOT_OWNED, NOT_SERVED, Placement, Rejection, is_wildcard};
 use crate::watches::Snapshot;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kybern_api::ingress::HostRecord;
 use kybern_api::object::Object;
-use kybern_client::store::{NamespacedName, Store};
+use kybern_client::store::{Item, NamespacedName, Store};
 use kybern_gateway::objects::{KINDS, Parsed};
 use kybern_gateway::service::{self, ServiceInfo};
 use kybern_gateway::{Cluster, Gateway, Listener, Model, PortProtocol, hostname, spec};
 use smol_str::SmolStr;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Adds the listeners of `parents` that terminate TLS.
@@ -24,7 +24,7 @@ pub(crate) fn collect(
         return;
     }
     let stores = Vec::from_iter(KINDS.iter().map(|kind| snapshot.store(kind.plural)));
-    let model = Model::new(&Vec::from_iter(stores.iter().flat_map(Store::iter)), &mut ClusterView(snapshot));
+    let model = Model::new(&relevant_items(&stores), &mut ClusterView(snapshot));
     let owners = record.gateway_claims().map(|claim| (hostname::key(claim.host), claim.namespace)).collect();
     let ownership = Ownership { model: &model, snapshot, owners };
     let mut by_uid = HashMap::<&str, Vec<(&Gateway<'_>, &Listener<'_>)>>::new();
@@ -40,14 +40,21 @@ pub(crate) fn collect(
             collector.reject(parent, "", if listeners.is_some() { NO_TLS } else { NOT_SERVED });
         }
         for &(gateway, listener) in listeners.into_iter().flatten() {
-            collector.add(
-                parent,
-                secret_of(listener),
-                &listener.spec.hostname,
-                ownership.challenge_gateway(gateway, listener),
-            );
+            collector.add(parent, secret_of(listener), &listener.spec.hostname, ownership.placement(gateway, listener));
         }
     }
+}
+
+/// Leaves out the routes whose hosts are not those of listeners. They decide nothing about certificates.
+fn relevant_items(stores: &[Store]) -> Vec<&Item> {
+    let items = || stores.iter().flat_map(Store::iter);
+    let listeners = items().filter_map(Item::extract::<Parsed<spec::Gateway>>).flat_map(|own| &own.spec.listeners);
+    let hosts: HashSet<&SmolStr> = listeners.map(|listener| &listener.hostname).collect();
+    let is_relevant = |route: &Parsed<spec::Route>| {
+        let names = &route.spec.hostnames;
+        names.is_empty() || names.iter().any(|name| is_wildcard(name) || hosts.contains(name))
+    };
+    items().filter(|item| item.extract().is_none_or(is_relevant)).collect()
 }
 
 /// Returns a listener's first Secret, or an empty name.
@@ -73,26 +80,27 @@ struct Ownership<'a> {
 }
 
 impl Ownership<'_> {
-    /// Returns the UID of the Gateway that answers a listener's challenge, or None for the nodes' addresses.
-    fn challenge_gateway(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<Option<SmolStr>, Rejection> {
+    fn placement(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<Placement, Rejection> {
         let addresses = gateway.addresses(&mut ClusterView(self.snapshot)).ok().filter(|_| listener.is_accepted());
         let addresses = addresses.ok_or(("the listener is not accepted, or has no address", "check its status"))?;
         if !addresses.is_from_pool {
-            return self.check_shared_host(gateway, listener).map(|()| None);
+            return self.check_shared_host(gateway, listener).map(|()| Placement::Nodes);
         }
         // A Gateway receives all requests on its own address, so it owns every host that DNS points there.
         if is_taken(gateway, listener) {
             return Err(("another namespace has the host on this Gateway", "use another host"));
         }
-        match gateway.accepted_listeners().any(|own| own.protocol == PortProtocol::Http) {
-            true => Ok(Some(gateway.object.header.uid.clone())),
-            false => Err(("the CA cannot reach the Gateway's address", "add an HTTP listener on port 80")),
-        }
+        let is_reachable = gateway.ports().contains(&(80, PortProtocol::Http));
+        Ok(Placement::Pool(is_reachable.then(|| gateway.object.header.uid.clone())))
     }
 
     /// Checks that a host on the nodes' addresses belongs to the listener's namespace, or is entrusted to the listener.
     fn check_shared_host(&self, gateway: &Gateway<'_>, listener: &Listener<'_>) -> Result<(), Rejection> {
         let host = listener.spec.hostname.as_str();
+        // The administrator decides who gets a wildcard.
+        if is_wildcard(host) {
+            return Ok(());
+        }
         let entry = hostname::lookup_keys(host).find_map(|key| self.owners.get_key_value(key));
         let (&claimed, &owner) =
             entry.ok_or(("no namespace has claimed the host", "attach a route to the listener"))?;
@@ -105,10 +113,20 @@ impl Ownership<'_> {
             *owner == gateway.object.header.name.namespace
                 && gateway.listeners.iter().any(|own| has_owners_route(own, claimed))
                 && !is_taken(gateway, listener)
+                && !is_served_by_gateway(gateway, listener)
         };
         let is_allowed = *owner == listener.owner.name.namespace || has_owners_route(listener, host) || is_delegated();
         if is_allowed { Ok(()) } else { Err(NOT_OWNED) }
     }
+}
+
+/// Returns true if the Gateway's own listeners name exactly this host. On the nodes' addresses, they keep it.
+fn is_served_by_gateway(gateway: &Gateway<'_>, listener: &Listener<'_>) -> bool {
+    let host = listener.spec.hostname.as_str();
+    gateway.listeners.iter().filter(|own| own.owner.kind.name == "Gateway").any(|own| {
+        own.spec.hostname == host
+            || (own.spec.port == listener.spec.port && own.routes.iter().any(|(_, hosts)| hosts.contains(&host)))
+    })
 }
 
 /// Returns true if an earlier listener of another namespace serves a listener's host with TLS on another port. On the

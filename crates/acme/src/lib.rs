@@ -1,32 +1,38 @@
 //! Automatic certificates for Ingresses and Gateways, from an ACME certificate authority (RFC 8555).
 //!
 //! [`run`] runs on the leader. It turns annotated objects into requests, orders the certificates that are missing or
-//! due, and publishes the HTTP-01 challenges for the proxies.
+//! due, and answers the CA's challenges through the proxies (HTTP-01) or a DNS provider (DNS-01).
 //!
 //! Invariants:
 //! - A Secret is replaced only while it holds the certificate that this controller has put there.
-//! - Each namespace has its own account. A CA remembers an account's validations, so with a shared account, one
-//!   namespace could get a certificate for a host that another has validated.
+//! - An account at the CA uses a host for one namespace only, because a CA remembers an account's validations.
+//! - A TXT record is recorded before it is created, and only recorded values are deleted.
 //! - Limits, backoff and unfinished orders are recorded in `kube-system` before they matter. Tenants cannot reset them,
 //!   and the next leader continues an order instead of placing another.
 //! - A namespace has one order at a time, and namespaces take turns.
 
+mod account;
 mod ca_client;
+mod challenges;
 mod controller;
+mod dns;
 mod gateways;
 mod objects;
 mod order;
 mod plan;
 mod problems;
 mod record;
+mod renewal;
 mod requests;
 mod secret;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod watches;
 
 pub use controller::{Config, Delays, run};
+pub use dns::CLOUDFLARE_API;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kybern_api::ingress::acme::{CHALLENGES_CONFIG_MAP, STATUS_CONFIG_MAP};

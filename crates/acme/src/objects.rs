@@ -1,7 +1,9 @@
 //! Reads and writes ConfigMaps and Secrets.
 
+use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kybern_api::error::{Reason, Status};
+use kybern_api::ingress::NAMESPACE;
 use kybern_api::object::Object;
 use kybern_api::tree::text;
 use kybern_client::store::NamespacedName;
@@ -24,6 +26,15 @@ pub(crate) async fn get_secret(writer: &Writer, name: &NamespacedName) -> Result
 /// Returns one decoded entry of a Secret, or nothing.
 pub(crate) fn secret_entry(secret: &Value, key: &str) -> Vec<u8> {
     BASE64_STANDARD.decode(secret["data"][key].as_str().unwrap_or_default()).unwrap_or_default()
+}
+
+/// Returns one entry of an administrator's Secret, without surrounding white space.
+pub(crate) async fn credential(writer: &Writer, name: &str, key: &str) -> anyhow::Result<String> {
+    let secret = get_secret(writer, &NamespacedName::new(NAMESPACE, name)).await?;
+    let secret = secret.with_context(|| format!("the Secret {NAMESPACE}/{name} does not exist"))?;
+    let value = String::from_utf8_lossy(&secret_entry(&secret.tree()?, key)).trim().to_owned();
+    anyhow::ensure!(!value.is_empty(), "the Secret {NAMESPACE}/{name} lacks the key {key}");
+    Ok(value)
 }
 
 /// Merges `secret` into the Secret at `revision`, or creates it if that is None. Returns the new revision.

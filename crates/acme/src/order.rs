@@ -1,25 +1,24 @@
 //! Takes one order from its creation to the Secret. It can be interrupted at any point, and continued from the record.
 
-use crate::ca_client::{CaClient, LastResponse};
+use crate::ca_client::LastResponse;
 use crate::controller::Config;
-use crate::objects::{get_secret, set_key, write_secret};
+use crate::dns::requested_delay;
+use crate::objects::{get_secret, write_secret};
 use crate::problems::printable;
 use crate::record::{Attempt, Record};
+use crate::renewal::RenewalInfo;
 use crate::requests::Request;
 use crate::secret::{self, Certificate, ManagedSecret};
 use crate::settings::Settings;
 use anyhow::{Context, Result, anyhow, ensure};
-use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus,
-};
-use kybern_api::ingress::acme::{CHALLENGES_CONFIG_MAP, Challenge};
+use instant_acme::{Account, CertificateIdentifier, Error, Identifier, NewOrder, Order, OrderStatus};
 use kybern_api::meta::time::format_epoch_seconds;
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::plan::EventRecord;
 use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +27,10 @@ use std::time::Duration;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
-const MAX_TOKEN_LENGTH: usize = 256;
 
 /// An error that invalidates the order.
 #[derive(Debug)]
-struct OrderFailed(String);
+pub(crate) struct OrderFailed(pub(crate) String);
 
 impl fmt::Display for OrderFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,6 +48,7 @@ pub(crate) struct OrderTask {
     pub(crate) request: Request,
     pub(crate) record: Record,
     pub(crate) last_response: Arc<Mutex<LastResponse>>,
+    pub(crate) shared_account_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl OrderTask {
@@ -57,31 +56,38 @@ impl OrderTask {
     pub(crate) async fn run(mut self) -> Result<()> {
         let now = self.config.now();
         // The plan is made from a cache, which may not have the result of the previous order yet.
-        if let Some(secret) = get_secret(&self.config.writer, &self.request.secret).await?
-            && ManagedSecret::from_object(&secret)
-                .is_none_or(|own| own.due_at(&self.request, &self.settings.directory) > now)
-        {
-            return Ok(());
+        let mut replaces = None;
+        if let Some(secret) = get_secret(&self.config.writer, &self.request.secret).await? {
+            let is_due = |own: &ManagedSecret| own.due_at(&self.request, &self.settings.directory, &self.record) <= now;
+            let Some(secret) = ManagedSecret::from_object(&secret).filter(is_due) else { return Ok(()) };
+            replaces =
+                secret.certificate.filter(|own| own.suggested_renewal(&self.record).is_some()).and_then(|own| own.id);
         }
         self.record.starts.push(now);
         self.attempt().retry_at = now;
         self.save().await?;
         // instant-acme panics on some malformed responses.
-        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, catch_panic("acme-order", Box::pin(self.obtain()))).await;
+        let outcome =
+            tokio::time::timeout(ATTEMPT_TIMEOUT, catch_panic("acme-order", Box::pin(self.obtain(replaces)))).await;
         match outcome {
             Ok(Some(Ok(()))) => _ = self.record.attempts.remove(&self.request.id()),
-            Ok(Some(Err(error))) => self.back_off(&error),
+            Ok(Some(Err(error))) => {
+                if problem_type(&error) == Some("accountDoesNotExist") {
+                    self.forget_account().await?;
+                }
+                self.back_off(&error);
+            }
             Ok(None) => self.back_off(&anyhow!("the CA's response cannot be processed")),
             Err(_) => self.back_off(&anyhow!("the CA has not completed the order yet")),
         }
         self.save().await
     }
 
-    fn attempt(&mut self) -> &mut Attempt {
+    pub(crate) fn attempt(&mut self) -> &mut Attempt {
         self.record.attempts.entry(self.request.id()).or_default()
     }
 
-    async fn save(&mut self) -> Result<()> {
+    pub(crate) async fn save(&mut self) -> Result<()> {
         self.record.save(&self.config.writer, &self.request.secret.namespace).await
     }
 
@@ -89,28 +95,24 @@ impl OrderTask {
         let (last, now) = (*self.last_response.lock(), self.config.now());
         let (message, is_refusal) = match error.downcast_ref::<Error>() {
             Some(Error::Api(problem)) => {
-                let name = problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next());
-                if name == Some("accountDoesNotExist") {
-                    self.record.account = None;
-                }
-                (describe(problem), last.is_refusal() && name != Some("badNonce"))
+                (describe(problem), last.is_refusal() && problem_type(error) != Some("badNonce"))
             }
             _ => (format!("{error:#}"), last.is_refusal() || error.is::<OrderFailed>()),
         };
         let (message, secret) = (printable(&message), &self.request.secret);
         tracing::warn!(namespace = %secret.namespace, secret = %secret.name, "cannot get a certificate: {message}");
-        self.attempt().fail(message, is_refusal, last.retry_after, now);
+        self.attempt().fail(message, is_refusal, last.retry_after.max(requested_delay(error)), now);
     }
 
-    async fn obtain(&mut self) -> Result<()> {
+    async fn obtain(&mut self, replaces: Option<CertificateIdentifier<'static>>) -> Result<()> {
         let account = self.account().await?;
         let mut order = match self.attempt().order.clone() {
             Some(url) => account.order(url).await?,
-            None => self.place_order(&account).await?,
+            None => self.place_order(&account, replaces).await?,
         };
-        if order.state().status == OrderStatus::Pending {
+        if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Ready) {
             self.publish_challenges(&mut order).await?;
-            start_validation(&mut order).await?;
+            self.start_validation(&mut order).await?;
             self.wait_while(&mut order, OrderStatus::Pending).await?;
         }
         if order.state().status == OrderStatus::Ready {
@@ -118,40 +120,36 @@ impl OrderTask {
         }
         self.wait_while(&mut order, OrderStatus::Processing).await?;
         if order.state().status != OrderStatus::Valid {
-            return Err(explain_failure(&mut order).await?.into());
+            return Err(self.explain_failure(&mut order).await?.into());
         }
         let chain = order.certificate().await?.unwrap_or_default();
         self.store(&chain).await
     }
 
-    /// Returns the namespace's account, which is registered on first use.
-    async fn account(&mut self) -> Result<Account> {
-        let client = CaClient::new(&self.settings, self.config.clock.clone(), self.last_response.clone())?;
-        let (builder, address) =
-            (Account::builder_with_http(Box::new(client)), format!("mailto:{}", self.settings.email));
-        let contact = [address.as_str()];
-        let account = if let Some(credentials) = &self.record.account {
-            let credentials = kybern_json::from_str(credentials).ok().context("the stored account is malformed")?;
-            let account = builder.from_credentials(credentials).await?;
-            if self.record.email == self.settings.email {
-                return Ok(account);
-            }
-            account.update_contacts(&contact).await?;
-            account
-        } else {
-            let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-            let (account, credentials) = builder.create(&new, self.settings.directory.clone(), None).await?;
-            self.record.account = Some(kybern_json::to_string(&credentials)?);
-            account
-        };
-        self.record.email.clone_from(&self.settings.email);
-        self.save().await?;
-        Ok(account)
-    }
-
-    async fn place_order(&mut self, account: &Account) -> Result<Order> {
+    async fn place_order(
+        &mut self,
+        account: &Account,
+        replaces: Option<CertificateIdentifier<'static>>,
+    ) -> Result<Order> {
         let identifiers = Vec::from_iter(self.request.hosts().into_iter().map(Identifier::Dns));
-        let order = account.new_order(&NewOrder::new(&identifiers)).await?;
+        let (profile, offered) =
+            (self.settings.profile.as_deref(), BTreeSet::from_iter(account.profiles().map(|own| own.name)));
+        if let Some(name) = profile.filter(|name| !offered.contains(name)) {
+            return Err(OrderFailed(format!("the CA has no profile {name}, only {:?}", Vec::from_iter(offered))).into());
+        }
+        let new = || profile.into_iter().fold(NewOrder::new(&identifiers), NewOrder::profile);
+        let order = match replaces {
+            // Such a renewal is exempt from the CA's limits. It is refused if the account has changed, or if an earlier
+            // order has replaced the certificate.
+            Some(id) => match account.new_order(&new().replaces(id)).await {
+                Err(_) if self.last_response.lock().retry_after == 0 => account.new_order(&new()).await?,
+                result => result?,
+            },
+            None => account.new_order(&new()).await?,
+        };
+        if self.attempt().shared_account.is_some() {
+            self.record.shared_orders.push(self.config.now());
+        }
         self.attempt().order = Some(order.url().into());
         self.save().await?;
         self.record_event(
@@ -159,29 +157,6 @@ impl OrderTask {
             format!("ordered a certificate for {}", self.request.hosts().join(", ")),
         );
         Ok(order)
-    }
-
-    /// Gives the proxies the responses. The controller removes them once the attempt has ended.
-    async fn publish_challenges(&self, order: &mut Order) -> Result<()> {
-        let (mut authorizations, mut lines) = (order.authorizations(), Vec::new());
-        while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization?;
-            if authorization.status != AuthorizationStatus::Pending {
-                continue;
-            }
-            let challenge = authorization.challenge(ChallengeType::Http01).filter(|own| is_token(&own.token));
-            let challenge = challenge.ok_or_else(|| OrderFailed("the CA offers no valid HTTP-01 challenge".into()))?;
-            let name = challenge.identifier().to_string();
-            for (host, gateway) in self.request.sites.iter().filter(|(host, _)| host.as_str() == name) {
-                let key_authorization = challenge.key_authorization().as_str().into();
-                lines.push(Challenge { host: host.clone(), key_authorization, gateway: gateway.clone() }.to_string());
-            }
-        }
-        let (namespace, text) = (&self.request.secret.namespace, lines.join("\n"));
-        let result = set_key(&self.config.writer, CHALLENGES_CONFIG_MAP, namespace, Some(&text)).await;
-        result.context("cannot publish the challenges")?;
-        tokio::time::sleep(self.config.delays.propagation).await;
-        Ok(())
     }
 
     async fn wait_while(&self, order: &mut Order, status: OrderStatus) -> Result<()> {
@@ -225,6 +200,8 @@ impl OrderTask {
         let certificate =
             certificate.ok_or_else(|| OrderFailed("the CA's certificate does not match the order".into()))?;
         self.record.allow_renewal(&self.request.id(), certificate.renew_at, certificate.not_after);
+        let info = RenewalInfo::new(self.request.id(), &certificate, self.config.now());
+        self.record.renewal_info.extend(certificate.id.as_ref().map(|id| (id.to_string(), info)));
         self.save().await?;
         let old = get_secret(&self.config.writer, &name).await?;
         if let Some(old) = &old {
@@ -235,9 +212,12 @@ impl OrderTask {
             }
         }
         let object = secret::object(&name, &self.settings.directory, chain, &key);
-        write_secret(&self.config.writer, object, old.map(|old| old.revision))
+        write_secret(&self.config.writer, object, old.as_ref().map(|old| old.revision))
             .await
             .context("cannot write the Secret")?;
+        if let Some(id) = old.and_then(|old| ManagedSecret::from_object(&old)?.certificate?.id) {
+            self.record.renewal_info.remove(&id.to_string());
+        }
         let expiry = format_epoch_seconds(certificate.not_after);
         self.record_event(
             "CertificateIssued",
@@ -259,43 +239,11 @@ impl OrderTask {
     }
 }
 
-fn is_token(text: &str) -> bool {
-    (1..=MAX_TOKEN_LENGTH).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+fn problem_type(error: &anyhow::Error) -> Option<&str> {
+    let Error::Api(problem) = error.downcast_ref::<Error>()? else { return None };
+    problem.r#type.as_deref()?.rsplit(':').next()
 }
 
-async fn start_validation(order: &mut Order) -> Result<()> {
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        // The CA may have completed a previous leader's validation in the meantime.
-        if authorization.refresh().await?.status != AuthorizationStatus::Pending {
-            continue;
-        }
-        let challenge = authorization.challenge(ChallengeType::Http01);
-        if let Some(mut challenge) = challenge.filter(|own| own.status == ChallengeStatus::Pending) {
-            challenge.set_ready().await?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the reason why an order is invalid.
-async fn explain_failure(order: &mut Order) -> Result<OrderFailed> {
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        let state = authorization.refresh().await?;
-        if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
-            return Ok(OrderFailed(format!(
-                "{} must lead to the cluster on port 80, but {}",
-                state.identifier(),
-                describe(problem)
-            )));
-        }
-    }
-    Ok(OrderFailed(order.state().error.as_ref().map_or_else(|| "the CA has given up the order".into(), describe)))
-}
-
-fn describe(problem: &instant_acme::Problem) -> String {
+pub(crate) fn describe(problem: &instant_acme::Problem) -> String {
     format!("the CA reports: {}", problem.detail.as_deref().or(problem.r#type.as_deref()).unwrap_or("an error"))
 }

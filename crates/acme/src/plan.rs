@@ -1,10 +1,11 @@
 //! Decides which certificates are ordered next, without I/O.
 
-use crate::problems::Problems;
+use crate::problems::{Problems, printable};
 use crate::record::{NAME_PREFIX, Record};
 use crate::requests::{self, Request, Requests};
 use crate::secret::ManagedSecret;
 use crate::settings::{self, Settings};
+use crate::upkeep::Upkeep;
 use crate::watches::Snapshot;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kybern_api::ingress::NAMESPACE;
@@ -12,7 +13,7 @@ use kybern_api::meta::time::format_epoch_seconds;
 use kybern_api::object::Object;
 use kybern_client::store::Store;
 use kybern_reconcile::plan::reference;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 #[derive(Default)]
 pub(crate) struct Plan {
@@ -21,6 +22,7 @@ pub(crate) struct Plan {
     pub(crate) requests: Requests,
     /// At most one order for each namespace. The namespace that has waited longest comes first.
     pub(crate) orders: Vec<(Request, Record)>,
+    pub(crate) upkeep: Vec<Upkeep>,
     pub(crate) unused_records: Vec<Object>,
     pub(crate) problems: Problems,
     /// The times at which renewals and retries become due, in seconds since the epoch.
@@ -32,9 +34,15 @@ impl Plan {
     pub(crate) fn new(snapshot: &Snapshot, records: &[Object], now: i64) -> Self {
         let mut plan = Self::default();
         let Some(settings) = plan.read_settings(snapshot) else { return plan };
-        let (requests, secrets) = (requests::collect(snapshot, &mut plan.problems), snapshot.store("secrets"));
+        let (requests, secrets) =
+            (requests::collect(snapshot, &settings.zones, &mut plan.problems), snapshot.store("secrets"));
         let mut records: HashMap<&str, &Object> =
             records.iter().filter_map(|own| Some((own.metadata.name.strip_prefix(NAME_PREFIX)?, own))).collect();
+        for (namespace, secret) in &records {
+            let Some(record) = Record::load(Some(*secret), &settings, now) else { continue };
+            let ids = requests.get(*namespace).into_iter().flat_map(|all| all.values()).map(Request::id).collect();
+            plan.add_upkeep(namespace, record, &ids, snapshot, now);
+        }
         for (namespace, requests) in &requests {
             let Some(record) = Record::load(records.remove(namespace.as_str()), &settings, now) else {
                 let cause = format!("the Secret {NAMESPACE}/{NAME_PREFIX}{namespace} is malformed");
@@ -42,7 +50,8 @@ impl Plan {
                 continue;
             };
             let ready = requests.values().filter(|request| {
-                plan.is_due(request, &secrets, &settings, now) && plan.may_start(request, &record, &settings, now)
+                plan.is_due(request, &secrets, &record, &settings, now)
+                    && plan.may_start(request, &record, &settings, now)
             });
             if let Some(request) = ready.min_by_key(|request| rank(request, &record, &secrets)) {
                 plan.orders.push((request.clone(), record));
@@ -54,6 +63,28 @@ impl Plan {
         Self { settings: Some(settings), requests, unused_records: records.into_values().cloned().collect(), ..plan }
     }
 
+    /// `ids` are those of the namespace's current requests.
+    fn add_upkeep(&mut self, namespace: &str, record: Record, ids: &HashSet<String>, snapshot: &Snapshot, now: i64) {
+        let orders = Vec::from_iter(ids.iter().filter_map(|id| record.attempts.get(id)?.order.as_ref()));
+        let mut unused_txt_records = record.txt_records.clone();
+        unused_txt_records.retain(|txt| !orders.contains(&&txt.order));
+        if let Some(error) = record.cleanup.error.as_ref().filter(|_| !unused_txt_records.is_empty()) {
+            if let Some(object) = snapshot.config_map((NAMESPACE, settings::CONFIG_MAP)) {
+                let remedy = "further attempts follow for a week";
+                self.problems.add(&reference::<ConfigMap>(object), "DNSCleanupFailed", error.clone(), remedy);
+            }
+            if !self.has_passed(record.cleanup.retry_at, now) {
+                unused_txt_records.clear();
+            }
+        }
+        let infos = record.renewal_info.iter().filter(|(_, info)| ids.contains(&info.request));
+        let due = infos.filter(|(_, info)| self.has_passed(info.check_at, now));
+        let certificates = Vec::from_iter(due.map(|(id, _)| id.clone()));
+        if !unused_txt_records.is_empty() || !certificates.is_empty() {
+            self.upkeep.push(Upkeep { namespace: namespace.into(), record, unused_txt_records, certificates });
+        }
+    }
+
     fn read_settings(&mut self, snapshot: &Snapshot) -> Option<Settings> {
         let name = format!("{NAMESPACE}/{}", settings::CONFIG_MAP);
         let remedy = match snapshot.config_map((NAMESPACE, settings::CONFIG_MAP)) {
@@ -61,6 +92,7 @@ impl Plan {
             Some(object) => match Settings::from_object(object) {
                 Ok(settings) => return Some(settings),
                 Err(error) => {
+                    let error = printable(&format!("{error:#}"));
                     let cause = format!("is invalid, so no certificate is ordered or renewed: {error}");
                     self.problems.add(&reference::<ConfigMap>(object), "InvalidSetting", cause, "correct it");
                     format!("an administrator must correct the ConfigMap {name}")
@@ -74,14 +106,14 @@ impl Plan {
         None
     }
 
-    fn is_due(&mut self, request: &Request, secrets: &Store, settings: &Settings, now: i64) -> bool {
+    fn is_due(&mut self, request: &Request, secrets: &Store, record: &Record, settings: &Settings, now: i64) -> bool {
         let Some(item) = secrets.get(&request.secret) else { return true };
         let Some(secret) = item.extract::<ManagedSecret>() else {
             let cause = "the Secret has other contents or is immutable, so it is left alone";
             self.report(request, "CertificateRejected", cause, "delete it, or name another Secret");
             return false;
         };
-        self.has_passed(secret.due_at(request, &settings.directory), now)
+        self.has_passed(secret.due_at(request, &settings.directory, record), now)
     }
 
     fn may_start(&mut self, request: &Request, record: &Record, settings: &Settings, now: i64) -> bool {

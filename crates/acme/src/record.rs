@@ -2,7 +2,9 @@
 //!
 //! Certificates are identified by [`Request::id`](crate::requests::Request::id), and times are seconds since the epoch.
 
+use crate::dns::TxtRecord;
 use crate::objects::{secret_entry, write_secret};
+use crate::renewal::RenewalInfo;
 use crate::settings::Settings;
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -39,7 +41,7 @@ pub(crate) struct Record {
     revision: Option<u64>,
     directory: String,
     settings_revision: u64,
-    /// The account's URL and key, in instant-acme's format.
+    /// The URL and key of the namespace's own account, in instant-acme's format.
     pub(crate) account: Option<String>,
     /// The address that the CA has for the account.
     pub(crate) email: String,
@@ -50,6 +52,13 @@ pub(crate) struct Record {
     issued: Vec<(i64, String)>,
     /// The ID, renewal time and expiry of each certificate that has not been renewed yet.
     renewable: BTreeSet<(String, i64, i64)>,
+    /// By the identifier that the certificate has at the CA.
+    pub(crate) renewal_info: BTreeMap<String, RenewalInfo>,
+    /// The times of the last three hours' orders on the shared account.
+    pub(crate) shared_orders: Vec<i64>,
+    pub(crate) txt_records: Vec<TxtRecord>,
+    /// The backoff for deleting TXT records.
+    pub(crate) cleanup: Attempt,
 }
 
 /// The progress towards one certificate.
@@ -58,6 +67,8 @@ pub(crate) struct Record {
 pub(crate) struct Attempt {
     /// The URL of the unfinished order.
     pub(crate) order: Option<String>,
+    /// The checksum of the shared account's credentials, if the attempt uses that account.
+    pub(crate) shared_account: Option<String>,
     /// The certificate's key in PEM. An order gets it when it is counted, just before it is finalized.
     pub(crate) key: Option<String>,
     /// The cause of the last failure.
@@ -97,11 +108,15 @@ impl Record {
             None => Self::default(),
         };
         if record.directory != settings.directory {
-            record = Self { directory: settings.directory.clone(), ..Self::default() };
+            record = Self { directory: settings.directory.clone(), txt_records: record.txt_records, ..Self::default() };
         }
         // An administrator who has removed the cause of a failure should not have to wait for hours.
         if record.settings_revision != settings.revision {
-            record.attempts.values_mut().for_each(|attempt| attempt.retry_at = attempt.retry_at.min(now));
+            record
+                .attempts
+                .values_mut()
+                .chain([&mut record.cleanup])
+                .for_each(|attempt| attempt.retry_at = attempt.retry_at.min(now));
         }
         record.forget_expired(now);
         Some(Self { revision: secret.map(|secret| secret.revision), settings_revision: settings.revision, ..record })
@@ -110,13 +125,19 @@ impl Record {
     pub(crate) fn forget_expired(&mut self, now: i64) {
         self.starts.retain(|time| *time > now - HOUR);
         self.attempts.retain(|_, attempt| attempt.retry_at > now - ATTEMPT_RETENTION);
+        self.shared_orders.retain(|time| *time > now - 3 * HOUR);
+        self.renewal_info.retain(|_, info| info.not_after > now);
         self.issued.retain(|(time, _)| *time > now - WEEK);
         self.renewable.retain(|(.., not_after)| *not_after > now - WEEK);
     }
 
     /// Returns true if nothing but the account is left.
     pub(crate) fn is_unused(&self) -> bool {
-        self.starts.is_empty() && self.attempts.is_empty() && self.issued.is_empty() && self.renewable.is_empty()
+        self.starts.is_empty()
+            && self.attempts.is_empty()
+            && self.issued.is_empty()
+            && self.renewable.is_empty()
+            && self.txt_records.is_empty()
     }
 
     pub(crate) async fn save(&mut self, writer: &Writer, namespace: &str) -> anyhow::Result<()> {
@@ -132,7 +153,13 @@ impl Record {
 
     /// Tenants can edit their Secrets, so only the record decides whether an order is a renewal.
     fn due_renewal(&self, id: &str, now: i64) -> Option<&(String, i64, i64)> {
-        self.renewable.iter().find(|(own, renew_at, _)| own == id && *renew_at <= now)
+        let is_suggested = |not_after: i64| {
+            let mut infos = self.renewal_info.values().filter(|info| info.request == id && info.not_after == not_after);
+            infos.any(|info| info.suggested.is_some_and(|time| time <= now))
+        };
+        self.renewable
+            .iter()
+            .find(|(own, renew_at, not_after)| own == id && (*renew_at <= now || is_suggested(*not_after)))
     }
 
     /// Checks that the namespace may make an attempt now.

@@ -1,17 +1,19 @@
 //! Collects the permitted certificate requests of annotated objects.
 
+use crate::dns::{Zone, Zones};
 use crate::gateways;
 use crate::problems::{Problems, printable};
 use crate::secret::{ManagedSecret, checksum};
 use crate::watches::Snapshot;
 use k8s_openapi::api::core::v1::ObjectReference;
-use kybern_api::ingress::{self, HOSTS_CONFIG_MAP, HostRecord, Ingress, acme};
+use kybern_api::ingress::{self, HOSTS_CONFIG_MAP, HostRecord, Ingress, acme, wildcard_for};
 use kybern_api::meta::names;
 use kybern_api::object::Object;
 use kybern_client::store::{NamespacedName, Store};
 use serde::Deserialize;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Maximum number of hosts in a certificate, as at Let's Encrypt.
 const MAX_HOSTS: usize = 100;
@@ -48,12 +50,26 @@ pub(crate) fn is_annotated(object: &Object) -> bool {
         && annotations(object).get(acme::ANNOTATION).is_some_and(|value| acme::is_enabled(value))
 }
 
+/// The way in which a host is validated.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Solver {
+    /// With the [Gateway](acme::Challenge::gateway) that answers the challenge.
+    Http(Option<SmolStr>),
+    Dns(Arc<Zone>),
+}
+
+/// The addresses on which an object may serve a host.
+pub(crate) enum Placement {
+    Nodes,
+    /// A pool address, with the Gateway's UID if it listens on port 80.
+    Pool(Option<SmolStr>),
+}
+
 /// The certificate for one Secret.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Request {
     pub(crate) secret: NamespacedName,
-    /// Each host, with the [Gateway](acme::Challenge::gateway) that answers its challenge.
-    pub(crate) sites: BTreeSet<(SmolStr, Option<SmolStr>)>,
+    pub(crate) sites: BTreeSet<(SmolStr, Solver)>,
     /// The objects that ask for the certificate.
     pub(crate) objects: Vec<ObjectReference>,
 }
@@ -66,20 +82,30 @@ impl Request {
         hosts
     }
 
+    /// Let's Encrypt refuses an order with both a wildcard and a host that it matches.
+    fn remove_redundant_hosts(&mut self) {
+        let hosts = self.hosts();
+        self.sites.retain(|(host, _)| is_wildcard(host) || wildcard_for(host).is_none_or(|own| !hosts.contains(&own)));
+    }
+
     /// Identifies the certificate by its hosts, so that a renamed object or Secret keeps its backoff.
     pub(crate) fn id(&self) -> String {
         checksum(self.hosts().join(" ").as_bytes())[..24].into()
     }
 }
 
+pub(crate) fn is_wildcard(host: &str) -> bool {
+    host.starts_with("*.")
+}
+
 /// The requests of each namespace, by the name of their Secret.
 pub(crate) type Requests = BTreeMap<SmolStr, BTreeMap<SmolStr, Request>>;
 
 /// Returns the valid requests, and adds a problem for each other one.
-pub(crate) fn collect(snapshot: &Snapshot, problems: &mut Problems) -> Requests {
+pub(crate) fn collect(snapshot: &Snapshot, zones: &Zones, problems: &mut Problems) -> Requests {
     let owners = snapshot.config_map(HOSTS_CONFIG_MAP).map(HostRecord::from_object).unwrap_or_default();
     let classes = ingress::classes(snapshot.store("ingressclasses").iter().map(|item| &item.object));
-    let mut collector = Collector { requests: Requests::new(), problems, secrets: snapshot.store("secrets") };
+    let mut collector = Collector { requests: Requests::new(), zones, problems, secrets: snapshot.store("secrets") };
     let mut parents = Vec::new();
     for (reference, object) in &snapshot.annotated {
         if annotations(object).keys().any(|key| CERT_MANAGER_ANNOTATIONS.contains(&key.as_str())) {
@@ -94,11 +120,13 @@ pub(crate) fn collect(snapshot: &Snapshot, problems: &mut Problems) -> Requests 
         }
     }
     gateways::collect(&parents, snapshot, &owners, &mut collector);
+    collector.requests.values_mut().flat_map(BTreeMap::values_mut).for_each(Request::remove_redundant_hosts);
     collector.requests
 }
 
 pub(crate) struct Collector<'a> {
     requests: Requests,
+    zones: &'a Zones,
     problems: &'a mut Problems,
     secrets: Store,
 }
@@ -115,34 +143,59 @@ impl Collector<'_> {
             self.reject(object, "", NO_TLS);
         }
         for (host, secret) in BTreeSet::from_iter(ingress.certificates()) {
-            let gateway = if owners.lists(&ingress.namespace, host) { Ok(None) } else { Err(NOT_OWNED) };
-            self.add(object, NamespacedName::new(ingress.namespace.clone(), secret.clone()), host, gateway);
+            // The administrator decides who gets a wildcard, and several namespaces may use one for their own hosts.
+            let is_allowed = is_wildcard(host) || owners.lists(&ingress.namespace, host);
+            let placement = if is_allowed { Ok(Placement::Nodes) } else { Err(NOT_OWNED) };
+            self.add(object, NamespacedName::new(ingress.namespace.clone(), secret.clone()), host, placement);
         }
     }
 
-    /// Adds a host to a Secret's request. `gateway` answers its challenge; an error rejects the host.
+    /// Adds a host to a Secret's request. An error in `placement` rejects the host.
     pub(crate) fn add(
         &mut self,
         object: &ObjectReference,
         secret: NamespacedName,
         host: &str,
-        gateway: Result<Option<SmolStr>, Rejection>,
+        placement: Result<Placement, Rejection>,
     ) {
-        let result = if !names::subdomain(host).is_empty() {
-            // A wildcard may have a certificate from elsewhere, beside the object's automatic ones.
-            if self.secrets.get(&secret).is_some_and(|item| item.extract::<ManagedSecret>().is_none()) {
-                return;
-            }
-            Err(("HTTP validation needs a host name without a wildcard", "name each host"))
+        // A wildcard may have a certificate from elsewhere, beside the object's automatic ones.
+        let is_foreign = self.secrets.get(&secret).is_some_and(|item| item.extract::<ManagedSecret>().is_none());
+        if is_foreign
+            && !names::subdomain(host).is_empty()
+            && self.zones.permitted(&secret.namespace, host, false).is_none()
+        {
+            return;
+        }
+        let result = if !names::subdomain(host.strip_prefix("*.").unwrap_or(host)).is_empty() {
+            Err(("a certificate needs a host name", "name each host"))
         } else if object.namespace.as_deref() != Some(secret.namespace.as_str())
             || !names::subdomain(&secret.name).is_empty()
         {
             Err(("the host has no Secret in this namespace", "choose a name for one"))
         } else {
-            gateway.and_then(|gateway| self.insert(object, secret, (host.into(), gateway)))
+            let solver = placement.and_then(|placement| self.solver(&secret.namespace, host, placement));
+            solver.and_then(|solver| self.insert(object, secret, (host.into(), solver)))
         };
         if let Err(rejection) = result {
             self.reject(object, host, rejection);
+        }
+    }
+
+    fn solver(&self, namespace: &str, host: &str, placement: Placement) -> Result<Solver, Rejection> {
+        let is_sole_owner = matches!(placement, Placement::Nodes) && !is_wildcard(host);
+        if let Some(zone) = self.zones.permitted(namespace, host, is_sole_owner) {
+            return Ok(Solver::Dns(zone.clone()));
+        }
+        match placement {
+            _ if is_wildcard(host) => Err((
+                "a wildcard needs DNS validation",
+                "name each host, or ask an administrator to list the namespace for this domain in dns-zones",
+            )),
+            Placement::Nodes => Ok(Solver::Http(None)),
+            Placement::Pool(None) => {
+                Err(("the CA cannot reach the Gateway's address", "add an HTTP listener on port 80"))
+            }
+            Placement::Pool(gateway) => Ok(Solver::Http(gateway)),
         }
     }
 
@@ -150,7 +203,7 @@ impl Collector<'_> {
         &mut self,
         object: &ObjectReference,
         secret: NamespacedName,
-        site: (SmolStr, Option<SmolStr>),
+        site: (SmolStr, Solver),
     ) -> Result<(), Rejection> {
         let requests = self.requests.entry(secret.namespace.clone()).or_default();
         if requests.len() >= MAX_CERTIFICATES && !requests.contains_key(&secret.name) {

@@ -1,8 +1,10 @@
 //! The TLS Secrets that hold the certificates.
 
 use crate::objects::secret_entry;
+use crate::record::{HOUR, Record};
 use crate::requests::Request;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use instant_acme::CertificateIdentifier;
 use kybern_api::object::Object;
 use kybern_api::tree::flag;
 use kybern_client::store::NamespacedName;
@@ -11,17 +13,21 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest, Sha256};
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 /// The SHA-256 of `tls.crt`. Unlike a plain marker, it stops matching when somebody stores another certificate.
 const CHECKSUM_ANNOTATION: &str = "kybern.io/acme-checksum";
 const DIRECTORY_ANNOTATION: &str = "kybern.io/acme-directory";
+/// Let's Encrypt advises renewing certificates with a shorter lifetime at half time.
+const SHORT_LIFETIME: i64 = 10 * 24 * HOUR;
 
 /// The first certificate of a chain. Times are seconds since the epoch.
 #[derive(Debug)]
 pub(crate) struct Certificate {
     hosts: Vec<String>,
-    /// The start of the last third of its lifetime.
+    /// Its identifier in renewal information.
+    pub(crate) id: Option<CertificateIdentifier<'static>>,
+    /// The renewal time, unless the CA suggests another.
     pub(crate) renew_at: i64,
     pub(crate) not_after: i64,
 }
@@ -39,7 +45,22 @@ impl Certificate {
             _ => None,
         }));
         let (not_before, not_after) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
-        Some(Self { hosts, renew_at: not_after - (not_after - not_before) / 3, not_after })
+        let authority = leaf.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        });
+        let id = authority.map(|key| CertificateIdentifier::new(key.0.into(), leaf.raw_serial().into()));
+        let lifetime = not_after - not_before;
+        Some(Self {
+            hosts,
+            id,
+            renew_at: not_after - lifetime / if lifetime < SHORT_LIFETIME { 2 } else { 3 },
+            not_after,
+        })
+    }
+
+    pub(crate) fn suggested_renewal(&self, record: &Record) -> Option<i64> {
+        record.renewal_info.get(&self.id.as_ref()?.to_string())?.suggested
     }
 
     pub(crate) fn covers(&self, request: &Request) -> bool {
@@ -53,7 +74,7 @@ pub(crate) struct ManagedSecret {
     pub(crate) checksum: String,
     directory: String,
     /// None if the key has been damaged.
-    certificate: Option<Certificate>,
+    pub(crate) certificate: Option<Certificate>,
 }
 
 impl ManagedSecret {
@@ -70,9 +91,9 @@ impl ManagedSecret {
     }
 
     /// Returns the time at which the Secret needs a new certificate, or 0 if it has no suitable one.
-    pub(crate) fn due_at(&self, request: &Request, directory: &str) -> i64 {
+    pub(crate) fn due_at(&self, request: &Request, directory: &str, record: &Record) -> i64 {
         let suitable = self.certificate.as_ref().filter(|own| self.directory == directory && own.covers(request));
-        suitable.map_or(0, |certificate| certificate.renew_at)
+        suitable.map_or(0, |certificate| certificate.suggested_renewal(record).unwrap_or(certificate.renew_at))
     }
 }
 

@@ -1,11 +1,15 @@
 //! The administrator's settings.
 
+use crate::dns::Zones;
+use crate::dns::query::parse_address;
 use anyhow::{Context, Result, bail, ensure};
 use http::Uri;
 use instant_acme::LetsEncrypt;
+use kybern_api::meta::names;
 use kybern_api::object::Object;
 use kybern_api::tree::entries;
 use kybern_client::http::{TrustSource, tls_config_with_trust};
+use std::net::SocketAddr;
 
 /// The name of the ConfigMap in `kube-system`.
 pub(crate) const CONFIG_MAP: &str = "kybern-acme";
@@ -19,6 +23,12 @@ pub(crate) struct Settings {
     /// The roots that verify the directory's server, in PEM. None for the system's.
     pub(crate) roots: Option<String>,
     pub(crate) certificates_per_week: usize,
+    pub(crate) profile: Option<String>,
+    /// The Secret in `kube-system` with the key for external account binding.
+    pub(crate) external_account_secret: Option<String>,
+    pub(crate) zones: Zones,
+    /// Empty for the system's.
+    pub(crate) resolvers: Vec<SocketAddr>,
     /// The ConfigMap's revision.
     pub(crate) revision: u64,
 }
@@ -65,7 +75,20 @@ impl Settings {
             "certificates-per-week" => {
                 self.certificates_per_week = value.parse().ok().context("certificates-per-week must be a number")?;
             }
-            _ => bail!("the key {key} is not one of email, directory, ca.crt and certificates-per-week"),
+            "profile" => self.profile = Some(value.to_owned()).filter(|name| !name.is_empty()),
+            "external-account-secret" => {
+                ensure!(names::subdomain(value).is_empty(), "external-account-secret must be the name of a Secret");
+                self.external_account_secret = Some(value.into());
+            }
+            "dns-zones" => self.zones = Zones::parse(value).context("dns-zones")?,
+            "dns-resolvers" => {
+                let addresses = value.split(',').map(|text| parse_address(text.trim())).collect::<Option<_>>();
+                self.resolvers = addresses.context("dns-resolvers must be IP addresses, separated by commas")?;
+            }
+            _ => bail!(
+                "the key {key} is not one of email, directory, ca.crt, certificates-per-week, profile, \
+                 external-account-secret, dns-zones and dns-resolvers"
+            ),
         }
         Ok(())
     }

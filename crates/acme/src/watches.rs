@@ -12,7 +12,8 @@ use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, Extract, ExtractFn, NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
-use kybern_gateway::objects::{KINDS, Kind, affects_routing};
+use kybern_gateway::dependencies::affects_attachments;
+use kybern_gateway::objects::{KINDS, Kind};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -107,7 +108,7 @@ impl Watches {
             wanted.extend([core("namespaces"), Source { is_relevant: is_relevant_service, ..core("services") }]);
             for &kind in gateway_kinds {
                 let extract = Some(kind.extract_fn());
-                wanted.push(Source { extract, is_relevant: affects_routing, ..Source::all(kind.resource()) });
+                wanted.push(Source { extract, is_relevant: affects_attachments, ..Source::all(kind.resource()) });
             }
         }
         self.add_annotated(&mut snapshot, networking("ingresses"), "Ingress").await;

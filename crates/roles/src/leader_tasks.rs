@@ -180,6 +180,7 @@ impl LeaderTasks {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
             delays: kybern_acme::Delays::default(),
+            cloudflare_api: kybern_acme::CLOUDFLARE_API.into(),
         };
         kybern_acme::run(config, cancel).await;
     }

@@ -1,9 +1,15 @@
 //! Tests of the plan and the record, and of whole orders at Pebble, Let's Encrypt's CA for tests.
 
+mod accounts;
+mod bind;
+mod cloudflare;
+mod cluster;
+mod extensions;
 mod limits;
 mod orders;
 mod pebble;
 mod plans;
+mod server;
 
 use kybern_api::error::Reason;
 use kybern_client::transport::{MERGE_PATCH, Resource};

@@ -1,90 +1,10 @@
 //! The controller with an API server and Pebble.
 
+use super::cluster::{CHALLENGES, Cluster, HOUR, SECRET, SETTINGS, STATUS};
 use super::pebble::Pebble;
-use super::{apply, ingress, resource};
-use crate::{Config, Delays};
-use kybern_api::environment::{FixedClock, SystemIdGenerator};
-use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
-use kybern_json::{Value, json};
-use kybern_testkit::{TestServer, system_time, wait_until};
-use std::sync::Arc;
+use super::{apply, ingress};
+use kybern_json::json;
 use std::time::Duration;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
-
-const SETTINGS: &str = "kube-system/kybern-acme";
-const STATUS: &str = "kube-system/configmaps/kybern-acme-status";
-const CHALLENGES: &str = "kube-system/configmaps/kybern-acme-challenges";
-const SECRET: &str = "default/secrets/cert";
-const HOUR: Duration = Duration::from_secs(3600);
-
-struct Cluster {
-    server: TestServer,
-    writer: Writer,
-    clock: Arc<FixedClock>,
-    leader: Option<(CancellationToken, JoinHandle<()>)>,
-}
-
-impl Cluster {
-    /// Creates a cluster without a leader, in which an Ingress asks for a certificate.
-    async fn new(pebble: &Pebble, host: &str) -> Self {
-        let server = TestServer::start().await;
-        let writer = Writer::new(server.admin(), "test", 0);
-        apply(&writer, "ConfigMap", SETTINGS, pebble.settings.clone()).await;
-        let owners = json!({"data": {"default": "a.test b.test blocked.test", "kube-public": "c.test"}});
-        apply(&writer, "ConfigMap", "kube-system/kybern-ingress-hosts", owners).await;
-        apply(&writer, "IngressClass", "/kybern", json!({"spec": {"controller": "kybern.io/ingress"}})).await;
-        apply(&writer, "Ingress", "default/web", ingress("cert", &[host])).await;
-        Self { server, writer, clock: Arc::new(FixedClock::new(system_time())), leader: None }
-    }
-
-    async fn change_leader(&mut self, propagation: Duration) {
-        if let Some((cancel, task)) = self.leader.take() {
-            cancel.cancel();
-            task.await.unwrap();
-        }
-        let config = Config {
-            writer: self.writer.clone(),
-            custom_kinds: self.server.server.custom_kinds(),
-            clock: self.clock.clone(),
-            ids: Arc::new(SystemIdGenerator),
-            delays: Delays { debounce: Duration::from_millis(10), propagation },
-        };
-        let cancel = CancellationToken::new();
-        self.leader = Some((cancel.clone(), tokio::spawn(crate::run(config, cancel))));
-    }
-
-    async fn restart_after(&mut self, time: Duration) {
-        self.clock.advance(time);
-        self.change_leader(Duration::ZERO).await;
-    }
-
-    async fn delete(&self, kind: &str, name: &str) {
-        let path = ObjectPath { resource: &resource(kind), namespace: "default", name, subresource: "" };
-        self.writer.delete(path, &DeleteOptions::default()).await.unwrap();
-    }
-
-    /// Waits until a response has or lacks a text, and returns it.
-    async fn expect(&self, path: &str, text: &str, is_present: bool) -> Value {
-        let get = async |path: &str| self.server.call("GET", &format!("/api/v1/namespaces/{path}"), &Value::Null).await;
-        wait_until(&format!("{text} in {path} to be {is_present}"), async || {
-            let response = get(path).await;
-            if response.text().contains(text) == is_present {
-                Ok(response.json())
-            } else {
-                Err(get(STATUS).await.json())
-            }
-        })
-        .await
-    }
-
-    /// Waits until the order has ended, and returns the certificate's key.
-    async fn expect_certificate(&self) -> String {
-        let secret = self.expect(SECRET, "tls.key", true).await;
-        self.expect(CHALLENGES, ".test", false).await;
-        secret["data"]["tls.key"].as_str().unwrap().into()
-    }
-}
 
 #[tokio::test]
 async fn an_order_survives_an_outage_and_a_lost_leader_and_is_renewed() {
@@ -102,7 +22,8 @@ async fn an_order_survives_an_outage_and_a_lost_leader_and_is_renewed() {
     cluster.expect(STATUS, "cannot", false).await;
     assert_eq!(pebble.orders(), 1);
 
-    cluster.restart_after(HOUR * 50).await;
+    // A short-lived certificate is renewed at half time.
+    cluster.restart_after(HOUR * 37).await;
     cluster.expect(SECRET, &key, false).await;
     // Pebble's clock has not advanced, which must not lead to one order after another.
     cluster.expect(STATUS, "a clock may be wrong", true).await;

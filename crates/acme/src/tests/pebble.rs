@@ -1,4 +1,4 @@
-//! Runs Pebble on loopback. It accepts all challenges without a request; tests/acme/run.sh covers validation.
+//! Runs Pebble on loopback. Without a DNS server, it accepts all challenges without a request.
 
 use kybern_json::{Value, json};
 use kybern_prerequisites::require_program;
@@ -11,7 +11,12 @@ use tokio::process::{Child, Command};
 
 pub(super) struct Pebble {
     directory: TempDir,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
+    /// The key and the certificate of its HTTPS server, in PEM.
+    pub(super) identity: String,
+    pub(super) config: Value,
+    /// With a DNS server, challenges are validated, and an account's validations are reused.
+    pub(super) dns_server: Option<&'static str>,
     /// The ConfigMap that points the controller at this CA.
     pub(super) settings: Value,
     process: Option<Child>,
@@ -30,12 +35,11 @@ impl Pebble {
             "listenAddress": address.to_string(), "certificate": "tls.pem", "privateKey": "tls.pem",
             "domainBlocklist": ["blocked.test"], "certificateValidityPeriod": 3 * 24 * 3600,
         }});
-        fs::write(directory.path().join("config.json"), config.to_string()).unwrap();
-        fs::write(directory.path().join("tls.pem"), identity.signing_key.serialize_pem() + certificate.as_str())
-            .unwrap();
+        let identity = identity.signing_key.serialize_pem() + certificate.as_str();
+        fs::write(directory.path().join("tls.pem"), &identity).unwrap();
         let url = format!("https://{address}/dir");
         let settings = json!({"data": {"email": "admin@a.test", "directory": url, "ca.crt": certificate}});
-        Some(Self { directory, address, settings, process: None })
+        Some(Self { directory, address, identity, config, dns_server: None, settings, process: None })
     }
 
     /// Starts or restarts the CA, without any accounts.
@@ -43,10 +47,12 @@ impl Pebble {
         if let Some(process) = &mut self.process {
             process.kill().await.unwrap();
         }
+        fs::write(self.directory.path().join("config.json"), self.config.to_string()).unwrap();
+        let (is_always_valid, reuse_percent) = if self.dns_server.is_some() { ("0", "100") } else { ("1", "0") };
         let process = Command::new("pebble")
-            .args(["-config", "config.json", "-dnsserver", self.address.to_string().as_str()])
-            .envs([("PEBBLE_VA_ALWAYS_VALID", "1"), ("PEBBLE_VA_NOSLEEP", "1")])
-            .envs([("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")])
+            .args(["-config", "config.json", "-dnsserver", self.dns_server.unwrap_or(&self.address.to_string())])
+            .envs([("PEBBLE_VA_ALWAYS_VALID", is_always_valid), ("PEBBLE_VA_NOSLEEP", "1")])
+            .envs([("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", reuse_percent)])
             .current_dir(self.directory.path())
             .stdout(File::create(self.directory.path().join("log")).unwrap())
             .kill_on_drop(true)
@@ -58,6 +64,16 @@ impl Pebble {
 
     /// Returns the number of requests for a new order.
     pub(super) fn orders(&self) -> usize {
-        fs::read_to_string(self.directory.path().join("log")).unwrap().matches("POST /order-plz").count()
+        self.count("POST /order-plz")
+    }
+
+    /// Returns the number of requests for a new account.
+    pub(super) fn accounts(&self) -> usize {
+        self.count("POST /sign-me-up")
+    }
+
+    /// Returns how often the log has a text.
+    pub(super) fn count(&self, text: &str) -> usize {
+        fs::read_to_string(self.directory.path().join("log")).unwrap().matches(text).count()
     }
 }

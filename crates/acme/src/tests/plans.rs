@@ -2,6 +2,7 @@
 
 use super::{apply, resource};
 use crate::plan::Plan;
+use crate::requests::Solver;
 use crate::watches::Watches;
 use kybern_api::tree::{entries, list, text};
 use kybern_client::memory::MemoryApi;
@@ -13,7 +14,11 @@ use std::sync::Arc;
 
 fn describe(plan: &Plan) -> Vec<String> {
     let orders = plan.orders.iter().map(|(request, _)| {
-        let place = if request.sites.iter().any(|(_, gateway)| gateway.is_some()) { "pool" } else { "nodes" };
+        let place = match request.sites.iter().map(|(_, solver)| solver).max().unwrap() {
+            Solver::Http(None) => "nodes",
+            Solver::Http(Some(_)) => "pool",
+            Solver::Dns(zone) => zone.secret(),
+        };
         format!("order {}/{} {} on {place}", request.secret.namespace, request.secret.name, request.hosts().join(" "))
     });
     let deletions = plan.unused_records.iter().map(|secret| format!("delete {}", secret.metadata.name));

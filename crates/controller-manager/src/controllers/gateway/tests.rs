@@ -9,7 +9,7 @@ use kybern_reconcile::memory::Memory;
 use kybern_reconcile::plan::PlanStep;
 use kybern_reconcile::view::Source;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
