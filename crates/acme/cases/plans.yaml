@@ -28,7 +28,7 @@ bases:
       data:
         dns-zones: |
           - {zone: a.test, namespaces: [ns], cloudflare: {secret: named}}
-          - {zone: a.test, domains: [pay.a.test], namespaces: [shop], cloudflare: {secret: shop}}
+          - {zone: a.test, domains: [pay.eu.a.test], namespaces: [shop], cloudflare: {secret: shop}}
           - {zone: acme.test, domains: [b.test, c.test], namespaces: ["*"], rfc2136: {server: 192.0.2.53, keyName: k, secret: open}}
   foreign-host:
     Gateway ns/g: {spec: {listeners: [*http, {<<: *https, hostname: c.test}]}}
@@ -152,7 +152,7 @@ cases:
     want: ["order ns/cert *.a.test a.test y.x.a.test on named"]
   - name: a wildcard needs the namespace's name for the longest matching domain
     with: settings zones ingress
-    objects: {Ingress ns/web: {spec: {tls: [{hosts: ["*.b.test", "*.pay.a.test", "*.test", "*.xa.test"], secretName: cert}]}}}
+    objects: {Ingress ns/web: {spec: {tls: [{hosts: ["*.b.test", "*.pay.eu.a.test", "*.eu.a.test", "*.xa.test"], secretName: cert}]}}}
     want: [needs DNS validation, needs DNS validation, needs DNS validation, needs DNS validation]
   - name: a zone for all namespaces validates only their own hosts
     with: settings zones ingress

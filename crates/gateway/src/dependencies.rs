@@ -4,9 +4,11 @@ use crate::objects::{Parsed, affects_routing};
 use crate::references::target_name;
 use crate::routes::check_header_modifiers;
 use crate::spec;
-use kybern_client::store::{Delta, Index, Item, NamespacedName};
+use kybern_client::store::{Delta, Index, Item, NamespacedName, Store};
 use smol_str::{SmolStr, format_smolstr};
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Routes and ListenerSets by the [`Dependency::index_value`] of all that they depend on.
 pub const BY_DEPENDENCY: Index = Index::Computed {
@@ -76,4 +78,22 @@ pub fn affects_attachments(delta: &Delta) -> bool {
         Some((&header.uid, &spec.parent_refs, &spec.hostnames, validity))
     });
     if old.is_some() { old != new } else { affects_routing(delta) }
+}
+
+/// Returns both versions of each object that differs. An unchanged object costs one comparison of pointers.
+pub fn differences<'o, 'n>(old: &'o Store, new: &'n Store) -> Vec<(Option<&'o Item>, Option<&'n Item>)> {
+    let (mut old, mut new, mut changes) = (old.iter().peekable(), new.iter().peekable(), Vec::new());
+    loop {
+        let order = match (old.peek(), new.peek()) {
+            (None, None) => return changes,
+            (Some(a), Some(b)) if Arc::ptr_eq(&a.object.metadata, &b.object.metadata) => {
+                _ = (old.next(), new.next());
+                continue;
+            }
+            (Some(a), Some(b)) => NamespacedName::of(&a.object).cmp(&NamespacedName::of(&b.object)),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+        };
+        changes.push((old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge())));
+    }
 }

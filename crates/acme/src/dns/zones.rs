@@ -2,6 +2,7 @@
 
 use super::query::parse_address;
 use anyhow::{Context, Result, anyhow, ensure};
+use kybern_api::ingress::wildcard_for;
 use kybern_api::meta::names;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -103,8 +104,13 @@ impl Zones {
     /// Returns the zone in which a namespace may validate a host. Only the entries with the longest matching domain
     /// count. `*` stands for the namespace only if it `is_sole_owner` of the host.
     pub(crate) fn permitted(&self, namespace: &str, host: &str, is_sole_owner: bool) -> Option<&Arc<Zone>> {
-        let domains = self.0.iter().flat_map(|zone| zone.domains());
-        let domain = domains.filter(|domain| is_within(host, domain)).max_by_key(|domain| domain.len())?;
+        let domains = || self.0.iter().flat_map(|zone| zone.domains());
+        // A wildcard is also valid for a domain directly below it, which may be meant for others.
+        let mut covered = domains().filter(|domain| wildcard_for(domain).is_some_and(|wildcard| wildcard == host));
+        if covered.any(|domain| self.permitted(namespace, domain, true).is_none()) {
+            return None;
+        }
+        let domain = domains().filter(|domain| is_within(host, domain)).max_by_key(|domain| domain.len())?;
         let permits = |name: &String| name == namespace || (name == "*" && is_sole_owner);
         self.0.iter().find(|zone| zone.domains().contains(domain) && zone.namespaces.iter().any(permits))
     }

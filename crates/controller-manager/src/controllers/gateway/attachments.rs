@@ -6,14 +6,12 @@ use super::cluster::ClusterView;
 use super::selection::{self, CLASSES, GATEWAYS, SETS};
 use kybern_api::ingress::gateway::GROUP;
 use kybern_client::store::{Delta, Item, NamespacedName, Store};
-use kybern_gateway::dependencies::{Dependency, affects_attachments};
+use kybern_gateway::dependencies::{Dependency, affects_attachments, differences};
 use kybern_gateway::objects::{Header, KINDS, Parsed};
 use kybern_gateway::{Listener, Model, spec};
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 
 /// Identifies a route, and sorts the oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,27 +107,9 @@ impl Attachments {
 
     fn take_changes(&mut self, view: &View, group: &str, plural: &'static str) -> Vec<Delta> {
         let new = view.store(group, plural);
-        let mut changes = differences(&self.stores.insert(plural, new.clone()).unwrap_or_default(), new);
-        changes.retain(affects_attachments);
-        changes
-    }
-}
-
-/// Compares two snapshots of a store. An unchanged object costs one comparison of pointers.
-fn differences(old: &Store, new: &Store) -> Vec<Delta> {
-    let (mut old, mut new, mut changes) = (old.iter().peekable(), new.iter().peekable(), Vec::new());
-    loop {
-        let order = match (old.peek(), new.peek()) {
-            (None, None) => return changes,
-            (Some(a), Some(b)) if Arc::ptr_eq(&a.object.metadata, &b.object.metadata) => {
-                _ = (old.next(), new.next());
-                continue;
-            }
-            (Some(a), Some(b)) => NamespacedName::of(&a.object).cmp(&NamespacedName::of(&b.object)),
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-        };
-        changes
-            .push(Delta { old: old.next_if(|_| order.is_le()).cloned(), new: new.next_if(|_| order.is_ge()).cloned() });
+        let old = self.stores.insert(plural, new.clone()).unwrap_or_default();
+        let changes =
+            differences(&old, new).into_iter().map(|(old, new)| Delta { old: old.cloned(), new: new.cloned() });
+        changes.filter(affects_attachments).collect()
     }
 }

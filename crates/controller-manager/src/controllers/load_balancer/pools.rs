@@ -135,7 +135,7 @@ impl Claimant {
         match [self, other].map(|own| annotation(&own.service, &SHARING_ANNOTATIONS)) {
             _ if self.is_neighbour_of(other) => true,
             // Older releases asked for no consent. Such a Service keeps the ports that it has, but gets no more.
-            [None, None] => self.assigned.contains(&address) && self.still_shares,
+            [_, None] => self.assigned.contains(&address) && self.still_shares,
             [own_key, other_key] => own_key == other_key,
         }
     }
