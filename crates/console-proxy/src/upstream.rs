@@ -2,7 +2,6 @@
 
 use crate::{Body, guard};
 use anyhow::Context;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
@@ -10,7 +9,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kybern_api::error::{Reason, Status};
-use kybern_client::http::{Connector, HttpConfig, TokenSource};
+use kybern_client::http::{ApiConnector, HttpConfig};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,17 +43,18 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The connections to the cluster's API.
 pub(crate) struct Upstream {
-    server: Authority,
-    token: Option<TokenSource>,
-    client: Client<Connector, Incoming>,
+    /// The server's URL, which may have a path.
+    server: String,
+    connection: HttpConfig,
+    client: Client<ApiConnector, Incoming>,
     /// Offers only HTTP/1.1, because HTTP/2 has no upgrades.
-    websocket_client: Client<Connector, Incoming>,
+    websocket_client: Client<ApiConnector, Incoming>,
 }
 
 impl Upstream {
     pub(crate) fn new(connection: HttpConfig) -> anyhow::Result<Self> {
-        let url = connection.servers.first().and_then(|url| url.parse::<Uri>().ok());
-        let server = url.and_then(|url| url.authority().cloned()).context("the server's address is malformed")?;
+        let server = connection.base_urls().and_then(|urls| urls.into_iter().next());
+        let server = server.context("the server's address is malformed")?;
         let mut http1_tls = Arc::unwrap_or_clone(connection.tls.clone());
         http1_tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let mut builder = Client::builder(TokioExecutor::new());
@@ -65,9 +65,9 @@ impl Upstream {
             .http2_keep_alive_timeout(KEEP_ALIVE_INTERVAL);
         Ok(Self {
             server,
-            token: connection.token,
-            client: builder.build(Connector::new(connection.tls)),
-            websocket_client: builder.build(Connector::new(Arc::new(http1_tls))),
+            client: builder.build(connection.route.connector(connection.tls.clone())),
+            websocket_client: builder.build(connection.route.connector(Arc::new(http1_tls))),
+            connection,
         })
     }
 
@@ -79,7 +79,8 @@ impl Upstream {
             .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
         let browser_upgrade = is_websocket.then(|| hyper::upgrade::on(&mut request));
         let client = if is_websocket { &self.websocket_client } else { &self.client };
-        let mut response = client.request(self.rewrite(request, is_websocket)?).await.map_err(|error| {
+        let result = self.connection.send(client, self.rewrite(request, is_websocket)?).await?;
+        let mut response = result.map_err(|error| {
             let cause = anyhow::Error::new(error).root_cause().to_string();
             Status::new(Reason::ServiceUnavailable, format!("cannot reach the server {}: {cause}", self.server))
         })?;
@@ -105,18 +106,13 @@ impl Upstream {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path_and_query().filter(|path| path.as_str().starts_with('/'));
         let path = path.ok_or_else(|| Status::bad_request("the request has no path"))?;
-        let uri = Uri::builder().scheme("https").authority(self.server.clone()).path_and_query(path.clone()).build();
+        let uri = format!("{}{path}", self.server).parse::<Uri>();
         let mut headers = copy_headers(&parts.headers, &REQUEST_HEADERS);
         if is_websocket {
             add_upgrade_headers(&mut headers);
             if let Some(subprotocols) = guard::subprotocols_without_token(&parts.headers) {
                 headers.insert(header::SEC_WEBSOCKET_PROTOCOL, subprotocols);
             }
-        }
-        if let Some(token) = self.token.as_ref().and_then(|source| source()) {
-            let authorization = HeaderValue::try_from(format!("Bearer {token}"));
-            let authorization = authorization.map_err(|_| Status::internal("the kubeconfig's token is malformed"))?;
-            headers.insert(header::AUTHORIZATION, authorization);
         }
         let mut rewritten = Request::new(body);
         *rewritten.method_mut() = parts.method;

@@ -38,9 +38,13 @@ impl Fixture {
     }
 
     async fn with_trusted_ca(certificates: &ClusterCertificates, ca: &str) -> Self {
+        Self::with_server_path(certificates, ca, "").await
+    }
+
+    async fn with_server_path(certificates: &ClusterCertificates, ca: &str, path: &str) -> Self {
         let (api, stop) = (TestServer::start().await, CancellationToken::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("https://{}", listener.local_addr().unwrap());
+        let url = format!("https://{}{path}", listener.local_addr().unwrap());
         let (server, tls, shutdown) = (api.server.clone(), certificates.api_server(), stop.clone());
         tokio::spawn(async move { server.serve(listener, Some(tls), shutdown).await });
         let connection = HttpConfig::new(vec![url], tls_config(ca.as_bytes(), None).unwrap()).with_token("ann".into());
@@ -216,4 +220,12 @@ async fn a_server_with_an_unknown_certificate_is_reported_as_unreachable() {
     assert_eq!(response.status(), 503);
     let status = json_body(response).await;
     assert!(status["message"].as_str().unwrap().starts_with("cannot reach the server 127.0.0.1:"), "{status}");
+}
+
+#[tokio::test]
+async fn the_path_of_the_servers_url_is_kept() {
+    let certificates = ClusterCertificates::create();
+    let fixture = Fixture::with_server_path(&certificates, &certificates.server_ca(), "/api/v1/namespaces/").await;
+    let response = fixture.send("GET /api", &[("authorization", &fixture.authorization().await)], "").await;
+    assert_eq!(json_body(response).await["details"]["kind"], "namespaces");
 }

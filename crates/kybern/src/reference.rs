@@ -5,7 +5,6 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 use kybern_config::AgentConfig;
 use kybern_config::cli::{AgentArgs, Cli};
 use kybern_config::settings::split_default;
-use kybern_support::kubeconfig;
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -59,7 +58,6 @@ fn type_of(arg: &Arg) -> String {
         ("string", TypeId::of::<String>()),
         ("string", TypeId::of::<OsString>()),
         ("path", TypeId::of::<PathBuf>()),
-        ("path", TypeId::of::<kubeconfig::KubeconfigPaths>()),
         ("number", TypeId::of::<u8>()),
         ("number", TypeId::of::<u16>()),
         ("number", TypeId::of::<u32>()),

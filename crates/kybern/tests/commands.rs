@@ -63,8 +63,10 @@ fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
     let kubectl = dir.path().join("kubectl");
     write_program(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();
     let arguments = ["kubectl", "get", "pods", "-n", "shop", "--help", "--", "-x"];
+    // The default depends on the files that this machine has.
+    let default = kybern_support::kubeconfig::KubeconfigPaths::default().to_env_value();
     for (kubeconfig_variable, expected_kubeconfig) in
-        [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")]
+        [("", default.to_str().unwrap()), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")]
     {
         let output =
             kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", kubeconfig_variable).output().unwrap();

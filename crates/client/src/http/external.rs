@@ -27,7 +27,7 @@ use tower::ServiceExt;
 /// Timeout for the TCP handshake, which a host's addresses of one family share.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a whole connection attempt. It leaves time to give up on a DNS server and ask the next one.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const USER_AGENT: &str = concat!("kybern/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP client for a service outside the cluster.
@@ -73,7 +73,7 @@ pub async fn connect_external(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-fn tcp_connector() -> HttpConnector {
+pub(super) fn tcp_connector() -> HttpConnector {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
@@ -86,7 +86,7 @@ async fn connect_tcp(uri: Uri) -> io::Result<TcpStream> {
     result.map(TokioIo::into_inner).map_err(|error| io::Error::other(error_chain(&error)))
 }
 
-async fn open_tunnel(proxy: Proxy, uri: Uri) -> io::Result<TcpStream> {
+pub(super) async fn open_tunnel(proxy: Proxy, uri: Uri) -> io::Result<TcpStream> {
     let Proxy { uri: proxy_uri, authorization } = proxy;
     let mut tunnel = Tunnel::new(proxy_uri.clone(), tcp_connector());
     if let Some(authorization) = authorization {
@@ -96,11 +96,21 @@ async fn open_tunnel(proxy: Proxy, uri: Uri) -> io::Result<TcpStream> {
     result.map(TokioIo::into_inner).map_err(|error| proxy_error(&proxy_uri, &error))
 }
 
-fn proxy_error(proxy: &Uri, error: &(dyn std::error::Error + 'static)) -> io::Error {
+pub(super) fn proxy_error(proxy: &Uri, error: &(dyn std::error::Error + 'static)) -> io::Error {
     io::Error::other(format!("proxy {proxy}: {}", error_chain(error)))
 }
 
-type ExternalStream = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+pub(super) async fn start_tls(
+    tls: Arc<ClientConfig>,
+    name: ServerName<'static>,
+    tcp: TcpStream,
+) -> io::Result<ExternalStream> {
+    let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    Ok(Stream { io: TokioIo::new(Either::Right(Box::new(stream))), is_http2, is_proxied: false })
+}
+
+pub(super) type ExternalStream = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
 #[derive(Clone)]
 struct ExternalConnector {
@@ -129,9 +139,7 @@ impl ExternalConnector {
             Some(proxy) => open_tunnel(proxy, uri).await?,
             None => connect_tcp(uri).await?,
         };
-        let stream = TlsConnector::from(tls).connect(name, tcp).await?;
-        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        Ok(Stream { io: TokioIo::new(Either::Right(Box::new(stream))), is_http2, is_proxied: false })
+        start_tls(tls, name, tcp).await
     }
 }
 

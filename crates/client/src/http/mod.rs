@@ -4,24 +4,29 @@ use crate::codec;
 use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write, push_path_segment};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{BoxStream, StreamExt};
-use http::{Method, Request, Response, Uri, header};
+use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt, BodyStream, Full};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+mod config;
+pub(crate) mod exec_plugin;
 mod external;
 mod fetch;
 pub mod proxy;
+mod route;
 mod tls;
 mod trust;
+pub use config::{HttpConfig, TokenSource};
+pub use exec_plugin::PluginCredentials;
 pub use external::{ExternalClient, connect_external};
 pub use fetch::Fetcher;
+pub use route::{ApiConnector, Route};
 pub(crate) use tls::with_identity;
 pub use tls::{CertificateCheck, Connector, Stream, custom_tls_config, insecure_tls_config, tls_config};
 pub use trust::{TrustSource, system_ca_bundle, tls_config_with_trust};
@@ -45,46 +50,13 @@ pub enum Error {
     Servers(Vec<String>),
 }
 
-/// A function that returns the bearer token. It is called for each request, so that a renewed token takes effect.
-pub type TokenSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
-
-/// The servers, and the client's credentials.
-#[derive(Clone)]
-pub struct HttpConfig {
-    /// `https://host:port` of each server. Requests go to the same server until it fails.
-    pub servers: Vec<String>,
-    /// The trusted CAs and an optional client certificate, see [`tls_config`].
-    pub tls: Arc<rustls::ClientConfig>,
-    /// Bearer token.
-    pub token: Option<TokenSource>,
-    /// User-Agent header.
-    pub user_agent: String,
-    /// Timeout for a request. For a watch, it only applies until the stream starts. Default: 30 s.
-    pub timeout: Duration,
-}
-
-impl HttpConfig {
-    /// Creates a configuration without a token and with the default timeout.
-    pub fn new(servers: Vec<String>, tls: Arc<rustls::ClientConfig>) -> Self {
-        Self { servers, tls, token: None, user_agent: "kybern".into(), timeout: Duration::from_secs(30) }
-    }
-    /// Sets a fixed bearer token.
-    #[must_use]
-    pub fn with_token(mut self, token: String) -> Self {
-        self.token = Some(Arc::new(move || Some(token.clone())));
-        self
-    }
-}
-
 /// The HTTPS transport. One pooled HTTP/2 connection per server carries all requests.
 pub struct HttpTransport {
-    client: Client<tls::Connector, Full<Bytes>>,
-    servers: Vec<Uri>,
+    client: Client<ApiConnector, Full<Bytes>>,
+    servers: Vec<String>,
     /// Index of the server that requests try first.
     current_server: AtomicUsize,
-    token: Option<TokenSource>,
-    user_agent: String,
-    timeout: Duration,
+    config: HttpConfig,
 }
 
 /// A request whose server has not been chosen yet.
@@ -101,10 +73,9 @@ impl HttpTransport {
     /// # Errors
     /// If the list of servers is empty or has a malformed address.
     pub fn new(config: HttpConfig) -> Result<Self, Error> {
-        let servers: Vec<Uri> = config.servers.iter().filter_map(|s| s.trim_end_matches('/').parse().ok()).collect();
-        if servers.is_empty() || servers.len() != config.servers.len() {
+        let Some(servers) = config.base_urls().filter(|urls| !urls.is_empty()) else {
             return Err(Error::Servers(config.servers));
-        }
+        };
         let client = Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
@@ -112,9 +83,8 @@ impl HttpTransport {
             .http2_keep_alive_timeout(Duration::from_secs(5))
             .http2_keep_alive_while_idle(true)
             .http2_adaptive_window(true)
-            .build(tls::Connector::new(config.tls));
-        let HttpConfig { token, user_agent, timeout, .. } = config;
-        Ok(Self { client, servers, current_server: AtomicUsize::new(0), token, user_agent, timeout })
+            .build(config.route.connector(config.tls.clone()));
+        Ok(Self { client, servers, current_server: AtomicUsize::new(0), config })
     }
 
     /// Sends a GET request to any path, for example `/readyz`, and returns the body.
@@ -161,7 +131,9 @@ impl HttpTransport {
             if code.is_success() { Ok(body) } else { Err(status_error(code, &body)) }
         };
         let first_server = self.current_server.load(Ordering::Relaxed);
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
+        tokio::time::timeout(self.config.timeout, exchange)
+            .await
+            .unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
     /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
@@ -177,7 +149,9 @@ impl HttpTransport {
             Err(status_error(code, &body))
         };
         let first_server = self.current_server.load(Ordering::Relaxed);
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
+        tokio::time::timeout(self.config.timeout, exchange)
+            .await
+            .unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
     /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
@@ -188,7 +162,7 @@ impl HttpTransport {
         let (mut last_error, mut unavailable_response) = (None, None);
         for attempt in 0..self.servers.len() {
             let index = (first_server + attempt) % self.servers.len();
-            let result = self.client.request(self.build_request(&self.servers[index], api_request)?).await;
+            let result = self.config.send(&self.client, self.build_request(&self.servers[index], api_request)?).await?;
             let is_available =
                 result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE);
             if !is_available {
@@ -221,18 +195,14 @@ impl HttpTransport {
         Status::new(Reason::Timeout, "the server did not respond in time")
     }
 
-    fn build_request(&self, server: &Uri, api_request: &ApiRequest<'_>) -> Result<Request<Full<Bytes>>, Status> {
-        let authority = server.authority().map_or("", |a| a.as_str());
+    fn build_request(&self, server: &str, api_request: &ApiRequest<'_>) -> Result<Request<Full<Bytes>>, Status> {
         let mut request = Request::builder()
             .method(api_request.method.clone())
-            .uri(format!("https://{authority}{}", api_request.path))
+            .uri(format!("{server}{}", api_request.path))
             .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, &self.user_agent);
+            .header(header::USER_AGENT, &self.config.user_agent);
         if !api_request.media_type.is_empty() {
             request = request.header(header::CONTENT_TYPE, api_request.media_type);
-        }
-        if let Some(token) = self.token.as_ref().and_then(|source| source()) {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         request.body(Full::new(api_request.body.clone())).map_err(|e| Status::bad_request(e.to_string()))
     }

@@ -26,6 +26,7 @@ pub fn child_environment() -> [(&'static str, String); 1] {
 }
 
 /// An HTTP proxy.
+#[derive(Clone)]
 pub(super) struct Proxy {
     /// The proxy's address, without credentials.
     pub(super) uri: Uri,
@@ -35,7 +36,7 @@ pub(super) struct Proxy {
 
 impl Proxy {
     /// Parses `[http://][USER:PASSWORD@]HOST[:PORT]`.
-    fn parse(url: &str) -> Option<Self> {
+    pub(super) fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let (credentials, address) = rest.rsplit_once('@').unwrap_or(("", rest));
         let uri: Uri = format!("http://{address}").parse().ok().filter(|_| scheme.eq_ignore_ascii_case("http"))?;

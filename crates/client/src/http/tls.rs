@@ -127,7 +127,7 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, E
     CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| Error::Pem("certificate"))
 }
 
-fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
+pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::Pem("private key"))
 }
 

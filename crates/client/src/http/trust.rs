@@ -23,9 +23,11 @@ pub enum TrustSource<'a> {
     Pem(&'a [u8]),
 }
 
-/// Returns the system's CA bundle in PEM. It is empty if there is none.
+/// Returns the system's CA bundle and the file in `SSL_CERT_FILE`, in PEM. It is empty if there is neither.
 pub fn system_ca_bundle() -> Vec<u8> {
-    SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok()).unwrap_or_default()
+    let system = SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok());
+    let additional = std::env::var_os("SSL_CERT_FILE").and_then(|path| std::fs::read(path).ok());
+    system.into_iter().chain(additional).collect::<Vec<_>>().join(&b'\n')
 }
 
 /// Creates a TLS client configuration without a client certificate. `protocols` are the ALPN protocols to offer.

@@ -102,6 +102,6 @@ pub struct HollowArgs {
     #[arg(long, default_value = "10.128.0.0/10")]
     pub pod_cidr: ipnet::Ipv4Net,
     /// Kubeconfig of a user with the permissions of nodes
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }

@@ -14,7 +14,7 @@ pub struct StatusArgs {
     #[arg(long, default_value = "10m")]
     pub timeout: String,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -28,7 +28,7 @@ pub struct ConsoleArgs {
     #[arg(long)]
     pub no_browser: bool,
     /// Kubeconfig of the user
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -39,7 +39,7 @@ pub struct SupportBundleArgs {
     #[arg(long, short = 'o')]
     pub output: Option<PathBuf>,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -61,6 +61,6 @@ pub struct UpgradeArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Kubeconfig of an administrator, from a server
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }

@@ -30,7 +30,7 @@ pub struct HistoryArgs {
     #[arg(long, value_name = "FILE", default_value_os_t = Path::new(defaults::DATA_DIR).join(defaults::AUDIT_LOG_PATH))]
     pub audit_log: PathBuf,
     /// Kubeconfig of a user who may read the object
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 

@@ -72,6 +72,6 @@ pub struct ExportArgs {
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }

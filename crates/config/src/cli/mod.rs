@@ -101,7 +101,7 @@ pub enum Command {
     /// Diagnose or encrypt the cluster's network
     #[command(subcommand)]
     Net(NetCommand),
-    /// Run this machine's kubectl with the administrator's kubeconfig
+    /// Run this machine's kubectl with the kubeconfig that Kybern's commands use
     #[command(disable_help_flag = true)]
     Kubectl {
         /// Arguments to pass to kubectl
@@ -213,14 +213,14 @@ pub enum TokenCommand {
         #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
         data_dir: PathBuf,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
     /// List the join tokens, without their secrets
     #[command(visible_alias = "ls")]
     List {
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
     /// Delete join tokens so that they can no longer be used. Servers and nodes that have already joined are not
@@ -231,7 +231,7 @@ pub enum TokenCommand {
         #[arg(required = true)]
         tokens: Vec<String>,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -246,7 +246,7 @@ pub struct DoctorArgs {
     #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -259,7 +259,7 @@ pub enum NetCommand {
         #[arg(long)]
         outside: Option<SocketAddr>,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
     /// Turn the encryption of pod traffic between nodes on or off, and show the state of each node
@@ -271,7 +271,7 @@ pub enum NetCommand {
         #[arg(long, requires = "state")]
         force: bool,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -299,7 +299,7 @@ pub enum KubeconfigCommand {
         #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
         data_dir: PathBuf,
         /// Kubeconfig from which the cluster's address is taken
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -342,7 +342,7 @@ pub enum CertificateCommand {
         #[arg(long, default_value = "leaked")]
         reason: String,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -368,7 +368,7 @@ pub struct RotateArgs {
     #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Kubeconfig of an administrator; its certificate is renewed too
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -393,7 +393,7 @@ pub enum AuthCommand {
         #[arg(long, default_value = "")]
         name: String,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }

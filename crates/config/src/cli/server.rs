@@ -33,7 +33,7 @@ pub enum ServerSubcommand {
     /// List the cluster's servers
     List {
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
     /// Remove a server from the cluster permanently
@@ -41,7 +41,7 @@ pub enum ServerSubcommand {
         /// Name or ID of the server
         server: String,
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
     /// After the permanent loss of quorum, create a new cluster from the data of this stopped server

@@ -73,7 +73,7 @@ pub enum SnapshotCommand {
     /// Print the cluster's recovery key, which decrypts its scheduled snapshots. Store it outside the cluster
     Key {
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -100,7 +100,7 @@ pub struct SnapshotSaveArgs {
     #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -124,7 +124,7 @@ pub struct SnapshotDiffArgs {
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 

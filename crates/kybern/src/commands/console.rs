@@ -18,7 +18,8 @@ use tokio::sync::mpsc;
 /// # Errors
 /// Fails if the cluster cannot be reached, or if the port is in use.
 pub fn run(args: &ConsoleArgs) -> Result<()> {
-    let (connection, context) = (args.kubeconfig.connection()?, current_context(&args.kubeconfig.load()?));
+    let kubeconfig = args.kubeconfig.load()?;
+    let (connection, context) = (kubeconfig.http_config()?, current_context(&kubeconfig));
     AsyncRuntime::current_thread()?.block_on(async {
         HttpTransport::new(connection.clone())?.get_raw("/version").await.context("cannot use the cluster")?;
         let proxy = Proxy::bind(args.port.unwrap_or_default(), connection, context).await?;

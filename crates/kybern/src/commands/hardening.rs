@@ -80,7 +80,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     }
     let bindings = list_objects(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
-        key_files: key_file_permissions(&args.data_dir, kubeconfig.current_context_file())?,
+        key_files: key_file_permissions(&args.data_dir, &kubeconfig.current_context_file())?,
         has_audit_log: args.data_dir.join(defaults::AUDIT_LOG_PATH).exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
         expiring_cas: cas

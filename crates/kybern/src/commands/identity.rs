@@ -265,7 +265,7 @@ pub(super) fn list_selected(
 pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys) -> Result<u16> {
     let connection = kubeconfig.connection()?;
     let tls = Arc::new(tls::client(tls::TrustStore::new(keys.server_ca.trusted())?, None)?);
-    let anonymous_connection = HttpConfig { tls, token: None, ..connection };
+    let anonymous_connection = connection.anonymous(tls);
     let secrets = Resource::new("", "v1", "secrets");
     let result = with_connection(anonymous_connection, async |api| {
         Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200))

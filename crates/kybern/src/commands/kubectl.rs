@@ -1,4 +1,4 @@
-//! `kybern kubectl`: runs this machine's kubectl with the administrator's kubeconfig.
+//! `kybern kubectl`: runs this machine's kubectl with the kubeconfig that Kybern's commands use.
 
 use anyhow::{Result, anyhow};
 use kybern_client::http::proxy;
@@ -10,16 +10,19 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Replaces this process with kubectl. Uses the administrator's kubeconfig unless `KUBECONFIG` is set.
+/// Replaces this process with kubectl.
 ///
 /// # Errors
 /// Fails if kubectl is not installed.
 pub(super) fn run(arguments: &[OsString]) -> Result<()> {
     let mut kubectl = Command::new("kubectl");
     if std::env::var_os("KUBECONFIG").is_none_or(|files| files.is_empty()) {
-        kubectl.env("KUBECONFIG", kubeconfig::DEFAULT_PATH);
+        let path = kubeconfig::KubeconfigPaths::default().to_env_value();
+        kubectl.env("KUBECONFIG", &path);
         // Like Kybern's own commands, kubectl reaches this cluster without a proxy.
-        if let Ok(config) = Kubeconfig::load(Path::new(kubeconfig::DEFAULT_PATH)) {
+        if path == kubeconfig::DEFAULT_PATH
+            && let Ok(config) = Kubeconfig::load(Path::new(&path))
+        {
             let servers = config.clusters.iter().map(|named| named.entry.cluster.server.as_str());
             proxy::exempt_cluster(servers.map(|url| url.trim_start_matches("https://").to_owned()));
             kubectl.envs(proxy::child_environment());

@@ -13,7 +13,6 @@ use kybern_client::write::{ObjectPath, Writer};
 use kybern_config::cli::{RotateArgs, SecretsEncryptCommand};
 use kybern_json::json;
 use kybern_roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
-use kybern_support::kubeconfig;
 use kybern_support::runtime::AsyncRuntime;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -95,11 +94,7 @@ async fn wait_for_step(args: &RotateArgs, request: &str, last_printed: &mut Prin
         }
         if last_printed.generation != state.generation {
             last_printed.generation = state.generation;
-            kubeconfig::renew(
-                args.kubeconfig.current_context_file(),
-                &load_keys(&args.data_dir)?,
-                SystemClock::default().now(),
-            )?;
+            args.kubeconfig.renew(&load_keys(&args.data_dir)?, SystemClock::default().now())?;
             return Ok(false);
         }
     }

@@ -141,6 +141,9 @@ async fn collect_machine_files(args: &SupportBundleArgs) -> Vec<(String, String)
     for (name, arguments) in KYBERN_COMMANDS {
         let mut command = Command::new(&program);
         command.args(arguments).env("KUBECONFIG", args.kubeconfig.to_env_value());
+        if matches!(name, "status" | "doctor") {
+            command.args(args.kubeconfig.context().map(|context| format!("--context={context}")));
+        }
         files.push((format!("{name}.txt"), read_output(command).await));
     }
     for (name, command_line) in SYSTEM_COMMANDS {

@@ -1,9 +1,13 @@
 //! Reads and writes kubeconfig files.
 
-use crate::http::{Fetcher, HttpConfig, TrustSource, insecure_tls_config, tls_config_with_trust, with_identity};
+mod connection;
+
+pub use crate::http::exec_plugin::ExecPlugin;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
+use kybern_json::Value;
+use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// An error that occurs while reading or using a kubeconfig.
@@ -24,6 +28,9 @@ pub enum Error {
     /// The settings contradict each other or are not supported, or the server's URL is not valid.
     #[error("{0}")]
     Invalid(&'static str),
+    /// The credential plugin has failed.
+    #[error("{0}")]
+    Plugin(String),
     /// rustls rejects the keys or certificates.
     #[error(transparent)]
     Tls(#[from] crate::http::Error),
@@ -39,12 +46,16 @@ pub struct Kubeconfig {
     /// `Config`
     pub kind: String,
     /// Clusters by name.
+    #[serde(default, deserialize_with = "or_default")]
     pub clusters: Vec<NamedEntry<ClusterEntry>>,
     /// Users by name.
+    #[serde(default, deserialize_with = "or_default")]
     pub users: Vec<NamedEntry<UserEntry>>,
     /// Contexts by name.
+    #[serde(default, deserialize_with = "or_default")]
     pub contexts: Vec<NamedEntry<ContextEntry>>,
     /// Name of the current context.
+    #[serde(default, deserialize_with = "or_default")]
     pub current_context: String,
 }
 
@@ -52,6 +63,7 @@ pub struct Kubeconfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedEntry<T> {
     /// Name.
+    #[serde(default, deserialize_with = "or_default")]
     pub name: String,
     /// The entry, serialised under the key `cluster`, `user` or `context`.
     #[serde(flatten)]
@@ -62,6 +74,7 @@ pub struct NamedEntry<T> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterEntry {
     /// The cluster.
+    #[serde(default, deserialize_with = "or_default")]
     pub cluster: Cluster,
 }
 
@@ -69,6 +82,7 @@ pub struct ClusterEntry {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserEntry {
     /// The user.
+    #[serde(default, deserialize_with = "or_default")]
     pub user: User,
 }
 
@@ -76,6 +90,7 @@ pub struct UserEntry {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContextEntry {
     /// The context.
+    #[serde(default, deserialize_with = "or_default")]
     pub context: Context,
 }
 
@@ -84,6 +99,7 @@ pub struct ContextEntry {
 #[serde(rename_all = "kebab-case", default)]
 pub struct Cluster {
     /// `https://host:port`
+    #[serde(default, deserialize_with = "or_default")]
     pub server: String,
     /// CA certificates, as base64-encoded PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,9 +107,18 @@ pub struct Cluster {
     /// Path of a file with CA certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_authority: Option<String>,
-    /// True if a webhook's certificate is not verified.
+    /// True if the server's certificate is not verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub insecure_skip_tls_verify: Option<bool>,
+    /// The name that the server's certificate must have, instead of the host in `server`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_server_name: Option<String>,
+    /// The URL of an HTTP or SOCKS5 proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_url: Option<String>,
+    /// Settings for other programs, such as the credential plugin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extensions: Option<Vec<Value>>,
 }
 
 /// A user's credentials.
@@ -115,20 +140,33 @@ pub struct User {
     /// Bearer token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// The user to impersonate. This client cannot impersonate, and reads the field only to refuse it.
+    /// Path of a file with the bearer token. It is read for each request, and takes precedence over `token`.
+    #[serde(rename = "tokenFile", skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
+    /// The name for basic authentication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
+    /// The password for basic authentication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+    /// The user to impersonate.
     #[serde(rename = "as", skip_serializing_if = "Option::is_none")]
     pub impersonate: Option<String>,
-    /// A credential plugin. This client runs none, and reads the field only to report that.
+    /// The UID to impersonate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_uid: Option<String>,
+    /// The groups to impersonate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_groups: Option<Vec<String>>,
+    /// The extra attributes to impersonate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_user_extra: Option<BTreeMap<String, Vec<String>>>,
+    /// A credential plugin. It runs only if the user has no other credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exec: Option<ExecPlugin>,
-}
-
-/// A program that provides a user's credentials.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ExecPlugin {
-    /// The program's name or path.
-    pub command: String,
+    /// The predecessor of `exec`. Only the `id-token` that kubectl has stored in it is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth_provider: Option<Value>,
 }
 
 /// A cluster and a user.
@@ -136,8 +174,10 @@ pub struct ExecPlugin {
 #[serde(default)]
 pub struct Context {
     /// Name of the cluster.
+    #[serde(default, deserialize_with = "or_default")]
     pub cluster: String,
     /// Name of the user.
+    #[serde(default, deserialize_with = "or_default")]
     pub user: String,
     /// Default namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,7 +214,9 @@ impl Kubeconfig {
     /// If the text is not a kubeconfig.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let options = serde_saphyr::options! { with_snippet: false };
-        serde_saphyr::from_str_with_options(text, options).map_err(|e| Error::Parse(e.to_string()))
+        let config: Option<Self> =
+            serde_saphyr::from_str_with_options(text, options).map_err(|e| Error::Parse(e.to_string()))?;
+        Ok(config.unwrap_or_default())
     }
     /// Reads a kubeconfig file. Relative paths in it are resolved against the file's directory.
     ///
@@ -182,15 +224,22 @@ impl Kubeconfig {
     /// If the file cannot be read or is not a kubeconfig.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.display().to_string(), e))?;
-        let mut config = Self::parse(&text)?;
+        Ok(Self::parse(&text)?.with_paths_from(path))
+    }
+    /// Resolves relative paths against the directory of `path`, the file that this kubeconfig was read from.
+    #[must_use]
+    pub fn with_paths_from(mut self, path: &Path) -> Self {
         let dir = path.parent().unwrap_or(Path::new(""));
-        let cluster_files = config.clusters.iter_mut().map(|c| &mut c.entry.cluster.certificate_authority);
-        let users = config.users.iter_mut().map(|u| &mut u.entry.user);
-        let user_files = users.flat_map(|u| [&mut u.client_certificate, &mut u.client_key]);
-        for file in cluster_files.chain(user_files).flatten() {
+        let cluster_files = self.clusters.iter_mut().map(|c| c.entry.cluster.certificate_authority.as_mut());
+        let user_files = self.users.iter_mut().map(|u| &mut u.entry.user).flat_map(|user| {
+            // A command without a slash is looked up in PATH.
+            let command = user.exec.as_mut().map(|exec| &mut exec.command).filter(|command| command.contains('/'));
+            [user.client_certificate.as_mut(), user.client_key.as_mut(), user.token_file.as_mut(), command]
+        });
+        for file in cluster_files.chain(user_files).flatten().filter(|file| !file.is_empty()) {
             *file = dir.join(&*file).to_string_lossy().into_owned();
         }
-        Ok(config)
+        self
     }
     /// Adds the entries of `other` that this kubeconfig lacks, the way kubectl merges the files in KUBECONFIG.
     #[must_use]
@@ -217,87 +266,11 @@ impl Kubeconfig {
     pub fn to_text(&self) -> Result<String, Error> {
         kybern_json::to_string_pretty(self).map_err(|e| Error::Parse(e.to_string()))
     }
-    /// Returns the connection settings of the current context.
-    ///
-    /// # Errors
-    /// If an entry is missing, the keys are invalid, or the user needs impersonation or a credential plugin.
-    pub fn http_config(&self) -> Result<HttpConfig, Error> {
-        let context = &find("context", &self.contexts, &self.current_context)?.context;
-        let cluster = &find("cluster", &self.clusters, &context.cluster)?.cluster;
-        let user = &find("user", &self.users, &context.user)?.user;
-        let ca =
-            read_pem("certificate-authority", &cluster.certificate_authority_data, &cluster.certificate_authority)?;
-        let cert = read_pem("client-certificate", &user.client_certificate_data, &user.client_certificate)?;
-        let key = read_pem("client-key", &user.client_key_data, &user.client_key)?;
-        let identity = cert.as_deref().zip(key.as_deref());
-        if user.impersonate.as_deref().is_some_and(|name| !name.is_empty()) {
-            // Requests would otherwise have all the rights of the credentials.
-            return Err(Error::Invalid("the kubeconfig's `as` is not supported; use that user's own credentials"));
-        }
-        if user.exec.is_some() && identity.is_none() && user.token.is_none() {
-            return Err(Error::Invalid(
-                "the kubeconfig's `exec` is not supported; use a token or a client certificate",
-            ));
-        }
-        let tls = crate::http::tls_config(ca.as_deref().unwrap_or_default(), identity)?;
-        let mut config = HttpConfig::new(vec![cluster.server.clone()], tls);
-        if let Some(token) = user.token.clone() {
-            config = config.with_token(token);
-        }
-        Ok(config)
-    }
-    /// Returns the URL of the webhook that the current context describes, and a client for it. Unlike an API server, a
-    /// webhook needs no user, no CA (the system's CAs are the default) and no TLS.
-    ///
-    /// # Errors
-    /// If an entry is missing, the keys are invalid, or the settings contradict each other.
-    pub fn webhook_client(&self) -> Result<(String, Fetcher), Error> {
-        let context = &find("context", &self.contexts, &self.current_context)?.context;
-        let cluster = &find("cluster", &self.clusters, &context.cluster)?.cluster;
-        let user = match find("user", &self.users, &context.user) {
-            Err(_) if context.user.is_empty() => User::default(),
-            entry => entry?.user.clone(),
-        };
-        let url = cluster.server.clone();
-        if url.starts_with("http://") {
-            if user != User::default() {
-                return Err(Error::Invalid("credentials are not sent without TLS; use https, or remove the user"));
-            }
-            return Ok((url, Fetcher::without_tls()));
-        }
-        if !url.starts_with("https://") {
-            return Err(Error::Invalid("the server must begin with https:// or http://"));
-        }
-        let ca =
-            read_pem("certificate-authority", &cluster.certificate_authority_data, &cluster.certificate_authority)?;
-        let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
-        let mut tls = match ca.as_deref() {
-            // As in earlier releases, a CA takes precedence over insecure-skip-tls-verify.
-            Some(pem) => tls_config_with_trust(TrustSource::Pem(pem), &protocols)?,
-            None if cluster.insecure_skip_tls_verify == Some(true) => insecure_tls_config(&protocols),
-            None => tls_config_with_trust(TrustSource::System, &protocols)
-                .map_err(|_| Error::Invalid("this machine has no CAs; install them, or set certificate-authority"))?,
-        };
-        let cert = read_pem("client-certificate", &user.client_certificate_data, &user.client_certificate)?;
-        let key = read_pem("client-key", &user.client_key_data, &user.client_key)?;
-        if let Some((cert, key)) = cert.zip(key) {
-            tls = with_identity(tls, &cert, &key)?;
-        }
-        Ok((url, Fetcher::new(tls, user.token)))
-    }
 }
 
-fn find<'a, T>(entry_type: &'static str, entries: &'a [NamedEntry<T>], name: &str) -> Result<&'a T, Error> {
-    entries.iter().find(|e| e.name == name).map(|e| &e.entry).ok_or_else(|| Error::Missing(entry_type, name.to_owned()))
-}
-
-/// Reads PEM data from the base64 in `data` or from `file`. `data` takes precedence.
-fn read_pem(field: &'static str, data: &Option<String>, file: &Option<String>) -> Result<Option<Vec<u8>>, Error> {
-    match (data, file) {
-        (Some(data), _) => STANDARD.decode(data).map(Some).map_err(|e| Error::Base64(field, e)),
-        (None, Some(file)) => std::fs::read(file).map(Some).map_err(|e| Error::Read(file.clone(), e)),
-        (None, None) => Ok(None),
-    }
+/// Reads a field in which kubectl writes `null` for an empty value.
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(field: D) -> Result<T, D::Error> {
+    Option::deserialize(field).map(Option::unwrap_or_default)
 }
 
 #[cfg(test)]
@@ -321,20 +294,6 @@ mod tests {
         assert_eq!((servers, merged.current_context.as_str()), (vec!["https://a:1", "https://b:1"], "b"));
     }
 
-    #[test]
-    fn impersonation_and_credential_plugins_are_refused() {
-        let error = |user: &str| {
-            let text = format!(
-                "clusters: [{{name: c, cluster: {{server: 'https://a'}}}}]\nusers: [{{name: u, user: {user}}}]\n\
-                 contexts: [{{name: x, context: {{cluster: c, user: u}}}}]\ncurrent-context: x\n"
-            );
-            Kubeconfig::parse(&text).unwrap().http_config().err().map(|e| e.to_string()).unwrap_or_default()
-        };
-        assert!(error("{token: t, as: viewer}").contains("`as` is not supported"));
-        assert!(error("{exec: {command: login, args: [a]}}").contains("`exec` is not supported"));
-        assert!(!error("{token: t, as: '', exec: {command: login}}").contains("is not supported"));
-    }
-
     #[tokio::test]
     async fn a_webhook_needs_no_user_no_ca_and_no_tls() {
         let webhook_client = |cluster: &str, user: &str| {
@@ -351,7 +310,11 @@ mod tests {
             ("{server: 'http://a'}", "jane", "not sent without TLS"),
             ("{server: 'https://a'}", "joe", "no user named"),
             ("{server: a}", "", "must begin with"),
-            ("{server: 'https://a', insecure-skip-tls-verify: true, certificate-authority-data: ''}", "", "no usable"),
+            (
+                "{server: 'https://a', insecure-skip-tls-verify: true, certificate-authority-data: Q0E=}",
+                "",
+                "no usable",
+            ),
         ] {
             let error = webhook_client(cluster, user).unwrap_err();
             assert!(error.contains(expected), "{error}");

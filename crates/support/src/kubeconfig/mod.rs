@@ -1,84 +1,22 @@
 //! Kubeconfig files: creates the administrator's kubeconfig from a server's keys, renews it in place, and loads the
 //! kubeconfigs that commands use.
 
-use crate::yaml::parse_yaml;
+mod paths;
+
+pub use paths::KubeconfigPaths;
+
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use kybern_api::certificates::renew_at;
 use kybern_authn::pki::{self, ClusterKeys, write_private};
-use kybern_client::http::HttpConfig;
-use kybern_client::kubeconfig::Kubeconfig;
 use kybern_json::Value;
-use std::convert::Infallible;
-use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
+use std::path::Path;
 
 /// Path of the administrator's kubeconfig on a server.
 pub const DEFAULT_PATH: &str = "/etc/kybern/kybern.yaml";
-
-/// The kubeconfig files that a command uses: one path, or several separated by `:`, as in the KUBECONFIG environment
-/// variable.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KubeconfigPaths(Vec<PathBuf>);
-
-impl FromStr for KubeconfigPaths {
-    type Err = Infallible;
-
-    fn from_str(text: &str) -> Result<Self, Infallible> {
-        if Path::new(text).is_file() {
-            return Ok(Self(vec![text.into()]));
-        }
-        let paths: Vec<PathBuf> = text.split(':').filter(|f| !f.is_empty()).map(PathBuf::from).collect();
-        Ok(Self(if paths.is_empty() { vec![DEFAULT_PATH.into()] } else { paths }))
-    }
-}
-
-impl KubeconfigPaths {
-    /// Returns the connection settings for the current context's cluster.
-    ///
-    /// # Errors
-    /// Fails if no file can be read, or if one is not a kubeconfig.
-    pub fn connection(&self) -> Result<HttpConfig> {
-        Ok(self.load()?.http_config()?)
-    }
-
-    /// Reads the files and merges them.
-    ///
-    /// # Errors
-    /// Fails if no file can be read, or if one is not a kubeconfig.
-    pub fn load(&self) -> Result<Kubeconfig> {
-        let mut merged: Option<Kubeconfig> = None;
-        for path in self.existing_paths() {
-            let config = Kubeconfig::load(path).with_context(|| path.display().to_string())?;
-            merged = Some(match merged {
-                Some(first) => first.merge(config),
-                None => config,
-            });
-        }
-        Ok(merged.unwrap_or_default())
-    }
-
-    /// Returns the paths in the format of the KUBECONFIG environment variable.
-    pub fn to_env_value(&self) -> OsString {
-        self.0.iter().map(|path| path.as_os_str()).collect::<Vec<_>>().join(OsStr::new(":"))
-    }
-
-    /// Returns the first file that sets `current-context`, or the first path if none does.
-    pub fn current_context_file(&self) -> &Path {
-        let sets_context = |path: &&Path| Kubeconfig::load(path).is_ok_and(|config| !config.current_context.is_empty());
-        self.existing_paths().into_iter().find(sets_context).unwrap_or(&self.0[0])
-    }
-
-    /// Returns the files that exist. If there are none, returns the first path, so that loading fails with an error
-    /// that names it.
-    fn existing_paths(&self) -> Vec<&Path> {
-        let existing: Vec<&Path> = self.0.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
-        if existing.is_empty() { self.0.iter().take(1).map(PathBuf::as_path).collect() } else { existing }
-    }
-}
 
 /// Writes the administrator's kubeconfig.
 ///
@@ -123,8 +61,13 @@ pub fn create_parent_dir(path: &Path, mode: u32) -> Result<()> {
 /// # Errors
 /// Fails if the file cannot be read or written.
 pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
+    renew_context(path, None, keys, now)
+}
+
+/// Like [`renew`], for the named context if there is one.
+fn renew_context(path: &Path, context: Option<&str>, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let mut config = read(path)?;
-    if !renew_credentials(&mut config, keys, now)? {
+    if !renew_credentials(&mut config, context, keys, now)? {
         return Ok(false);
     }
     let permissions = std::fs::metadata(path)?.permissions();
@@ -145,7 +88,7 @@ pub fn move_aside_if_stale(path: &Path, server: &str, keys: &ClusterKeys) -> Res
         return Ok(());
     }
     let mut config = read(path)?;
-    let Some((_, cluster)) = current_cluster(&mut config) else { return Ok(()) };
+    let Some((_, cluster)) = find_cluster(&mut config, None) else { return Ok(()) };
     let Some(trusted_cas) = decode_base64(&cluster["certificate-authority-data"]) else { return Ok(()) };
     if contains_server_ca(&trusted_cas, keys) {
         return Ok(());
@@ -163,12 +106,12 @@ pub fn move_aside_if_stale(path: &Path, server: &str, keys: &ClusterKeys) -> Res
 
 fn read(path: &Path) -> Result<Value> {
     let error_context = || format!("cannot read {}", path.display());
-    parse_yaml(&std::fs::read_to_string(path).with_context(error_context)?).with_context(error_context)
+    parse_yaml(&read_text(path).with_context(error_context)?).with_context(error_context)
 }
 
-/// Returns the current context and its cluster.
-fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
-    let current = text(&config["current-context"]);
+/// Returns the named or else the current context, and its cluster.
+fn find_cluster<'a>(config: &'a mut Value, context: Option<&str>) -> Option<(Value, &'a mut Value)> {
+    let current = context.map_or_else(|| text(&config["current-context"]), str::to_owned);
     let context = named_entry(config, "contexts", &current)?["context"].clone();
     let cluster = named_entry(config, "clusters", &text(&context["cluster"]))?;
     Some((context, &mut cluster["cluster"]))
@@ -183,8 +126,8 @@ fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
 }
 
 /// Does the work of `renew` on a parsed kubeconfig. Returns true if it changed anything.
-fn renew_credentials(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
-    let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
+fn renew_credentials(config: &mut Value, context: Option<&str>, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
+    let Some((context, cluster)) = find_cluster(config, context) else { return Ok(false) };
     let trusted_cas = decode_base64(&cluster["certificate-authority-data"]);
     let Some(trusted_cas) = trusted_cas.filter(|pem| contains_server_ca(pem, keys)) else { return Ok(false) };
     let current_cas = keys.server_ca.trusted_pem();
@@ -221,12 +164,13 @@ fn text(value: &Value) -> String {
 }
 
 fn decode_base64(value: &Value) -> Option<String> {
-    String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok()
+    String::from_utf8(STANDARD.decode(value.as_str()?.replace(char::is_whitespace, "")).ok()?).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_client::kubeconfig::Kubeconfig;
 
     const YEAR: i64 = 365 * 86_400;
 
@@ -302,7 +246,6 @@ mod tests {
         assert_eq!(server(&format!("/nonexistent:{b}:")).unwrap(), "https://b:1");
         let error = format!("{:#}", server("/nonexistent:/neither").unwrap_err());
         assert!(error.contains("/nonexistent"), "{error}");
-        assert_eq!("".parse(), Ok(KubeconfigPaths(vec![DEFAULT_PATH.into()])), "an empty KUBECONFIG counts as unset");
     }
 
     #[test]
@@ -318,12 +261,12 @@ mod tests {
         let mut config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         config["preferences"] = kybern_json::json!({"colors": true});
         config["users"].as_array_mut().unwrap().push(kybern_json::json!({"name": "x", "user": {"token": "t"}}));
-        assert!(renew_credentials(&mut config, &keys, at(5 * YEAR)).unwrap());
+        assert!(renew_credentials(&mut config, None, &keys, at(5 * YEAR)).unwrap());
         assert_eq!(
             (&config["preferences"]["colors"], &config["users"][1]["user"]["token"]),
             (&true.into(), &"t".into())
         );
         let mut broken = kybern_json::json!({"current-context": "none"});
-        assert!(!renew_credentials(&mut broken, &keys, at(0)).unwrap());
+        assert!(!renew_credentials(&mut broken, None, &keys, at(0)).unwrap());
     }
 }

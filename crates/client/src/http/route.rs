@@ -1,0 +1,114 @@
+//! Connections to an API server, directly or through the proxy that a kubeconfig names.
+
+use super::external::{CONNECT_TIMEOUT, ExternalStream, open_tunnel, proxy_error, start_tls, tcp_connector};
+use super::proxy::Proxy;
+use super::tls::Stream;
+use futures::future::BoxFuture;
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::SocksV5;
+use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_util::either::Either;
+use tower::ServiceExt;
+
+/// Timeout for a direct connection attempt, after which the next server is tried.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(3);
+const SOCKS_PORT: u16 = 1080;
+
+/// A kubeconfig's `tls-server-name` and `proxy-url`. The default is a direct connection to the URL's host.
+#[derive(Clone, Default)]
+pub struct Route {
+    server_name: Option<ServerName<'static>>,
+    proxy: Option<ApiProxy>,
+}
+
+#[derive(Clone)]
+enum ApiProxy {
+    Http(Proxy),
+    Socks(Uri, Box<SocksV5<HttpConnector>>),
+}
+
+impl Route {
+    pub(crate) fn new(server_name: Option<&str>, proxy_url: Option<&str>) -> Result<Self, &'static str> {
+        let parse_name =
+            |name: &str| ServerName::try_from(name.to_owned()).map_err(|_| "tls-server-name is not a host name");
+        let parse_proxy = |url: &str| ApiProxy::parse(url).ok_or("proxy-url must be an http:// or socks5:// URL");
+        Ok(Self {
+            server_name: server_name.map(parse_name).transpose()?,
+            proxy: proxy_url.map(parse_proxy).transpose()?,
+        })
+    }
+
+    /// Returns a connector that takes this route.
+    pub fn connector(&self, tls: Arc<ClientConfig>) -> ApiConnector {
+        ApiConnector { route: self.clone(), tls }
+    }
+}
+
+impl ApiProxy {
+    fn parse(url: &str) -> Option<Self> {
+        let Some(rest) = url.strip_prefix("socks5://") else { return Proxy::parse(url).map(Self::Http) };
+        let uri: Uri = url.parse().ok()?;
+        let uri: Uri = format!("socks5://{}:{}", uri.host()?, uri.port_u16().unwrap_or(SOCKS_PORT)).parse().ok()?;
+        let mut socks = SocksV5::new(uri.clone(), tcp_connector());
+        if let Some((credentials, _)) = rest.rsplit_once('@') {
+            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+            let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+            socks = socks.with_auth(decode(user), decode(password));
+        }
+        Some(Self::Socks(uri, Box::new(socks)))
+    }
+}
+
+/// Opens connections to API servers. Only `http` URLs, such as that of `kubectl proxy`, get no TLS.
+#[derive(Clone)]
+pub struct ApiConnector {
+    route: Route,
+    tls: Arc<ClientConfig>,
+}
+
+impl ApiConnector {
+    async fn connect(self, uri: Uri) -> io::Result<ExternalStream> {
+        let is_plain = uri.scheme_str() == Some("http");
+        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 }));
+        let target: Uri = format!("{host}:{port}").parse().map_err(io::Error::other)?;
+        let host = host.trim_matches(['[', ']']);
+        let tcp = match self.route.proxy {
+            Some(ApiProxy::Http(proxy)) => open_tunnel(proxy, target).await?,
+            Some(ApiProxy::Socks(proxy, socks)) => {
+                socks.oneshot(target).await.map_err(|error| proxy_error(&proxy, &error))?.into_inner()
+            }
+            None => TcpStream::connect((host, port)).await?,
+        };
+        tcp.set_nodelay(true)?;
+        if is_plain {
+            return Ok(Stream { io: TokioIo::new(Either::Left(tcp)), is_http2: false, is_proxied: false });
+        }
+        let name = self.route.server_name.map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
+        start_tls(self.tls, name.map_err(io::Error::other)?, tcp).await
+    }
+}
+
+impl tower_service::Service<Uri> for ApiConnector {
+    type Response = ExternalStream;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<ExternalStream>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let timeout = if self.route.proxy.is_some() { CONNECT_TIMEOUT } else { DIRECT_TIMEOUT };
+        let connection = self.clone().connect(uri);
+        Box::pin(async move { tokio::time::timeout(timeout, connection).await? })
+    }
+}
