@@ -6,11 +6,11 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use x509_parser::prelude::{X509Certificate, X509Version};
 
 /// Timeout for a connection attempt, after which the next server is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -108,7 +109,15 @@ impl ServerCertVerifier for CustomVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.algorithms)
+        let parsed = parse_any_version(cert)?;
+        if parsed.version() != X509Version::V1 {
+            return verify_tls12_signature(message, cert, dss, &self.algorithms);
+        }
+        let key = &parsed.public_key().subject_public_key.data;
+        let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
+        let mut algorithms = schemes.flat_map(|(_, algorithms)| algorithms.iter());
+        let is_valid = algorithms.any(|algorithm| algorithm.verify_signature(key, message, dss.signature()).is_ok());
+        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
     }
     fn verify_tls13_signature(
         &self,
@@ -116,11 +125,17 @@ impl ServerCertVerifier for CustomVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
+        let key = parse_any_version(cert)?.public_key().raw;
+        verify_tls13_signature_with_raw_key(message, &key.into(), dss, &self.algorithms)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Parses a certificate. Unlike webpki, this accepts X.509 v1, which `openssl x509 -req` writes.
+fn parse_any_version(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+    x509_parser::parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)
 }
 
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -211,5 +226,35 @@ impl<T: tokio::io::AsyncWrite + Unpin> Write for Stream<T> {
     }
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::version::{TLS12, TLS13};
+
+    /// Returns a new key and its certificate, in PEM. OpenSSL before 3.2 writes X.509 v1.
+    fn generate() -> Vec<u8> {
+        let script = r#"key=$(openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256) && echo "$key" &&
+            openssl req -new -subj /CN=a -key <(echo "$key") | openssl x509 -req -signkey <(echo "$key")"#;
+        let output = std::process::Command::new("bash").args(["-c", script]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    }
+
+    #[tokio::test]
+    async fn an_unverified_server_may_have_a_v1_certificate_but_must_hold_its_key() {
+        let (own, other) = (generate(), generate());
+        for (version, key_pem) in [(&TLS12, &own), (&TLS13, &own), (&TLS12, &other), (&TLS13, &other)] {
+            let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&private_key(key_pem).unwrap()).unwrap();
+            let identity = SingleCertAndKey::from(CertifiedKey::new(certificates(&own).unwrap(), key));
+            let server = rustls::ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+            let server = tokio_rustls::TlsAcceptor::from(Arc::new(server.with_cert_resolver(Arc::new(identity))));
+            let (client_end, server_end) = tokio::io::duplex(1 << 16);
+            let client = TlsConnector::from(insecure_tls_config(&[])).connect("a".try_into().unwrap(), client_end);
+            let (result, _) = tokio::join!(client, server.accept(server_end));
+            assert_eq!(result.is_ok(), *key_pem == own, "{version:?}");
+        }
     }
 }
