@@ -280,6 +280,14 @@ impl Links {
         self.handle.link().set_port(message).execute().await.map_err(to_io_error)
     }
 
+    /// Sets a link's MAC address.
+    ///
+    /// # Errors
+    /// On a netlink failure.
+    pub async fn set_mac(&self, name: &str, mac: [u8; 6]) -> io::Result<()> {
+        self.change_link(name, |b| b.address(mac.to_vec())).await
+    }
+
     /// Renames a link, which must be down.
     ///
     /// # Errors
