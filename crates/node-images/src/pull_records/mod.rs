@@ -237,7 +237,11 @@ impl PullRecords {
                 return false;
             }
         };
-        let is_preloaded = record.is_none() && !self.is_pulling(&running_pulls, image);
+        // Content that all pods may use under one name needs no protection under another, such as an imported one.
+        let is_preloaded = match &record {
+            Some(record) => record.credential_mapping.values().any(|access| access.node_pods_accessible),
+            None => !self.is_pulling(&running_pulls, image),
+        };
         let repository = reference::repository(image);
         if !self.policy.needs_credentials(repository, is_preloaded) {
             return true;

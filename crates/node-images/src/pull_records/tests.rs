@@ -121,3 +121,11 @@ fn a_damaged_record_gives_no_access() {
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(2));
     assert!(records.allows(IMAGE, "id", &[], at(3)));
 }
+
+#[test]
+fn an_imported_image_stays_usable_after_an_anonymous_pull_under_another_name() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(0));
+    let allows = |policy| PullRecords::new(dir.path(), policy).allows("docker.io/library/app:1", "id", &[], at(1));
+    assert_eq!([VerificationPolicy::default(), VerificationPolicy::AlwaysVerify].map(allows), [true, false]);
+}
