@@ -14,6 +14,7 @@ mod released;
 
 use clap::Parser;
 use kybern_config::cli;
+use kybern_support::limits;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -21,10 +22,14 @@ fn main() -> ExitCode {
     if let Some(code) = commands::cni::run_if_requested() {
         return code;
     }
+    limits::raise_open_files();
     if let Some(result) = kybern_envtest::run_if_requested() {
         return report(result.map(|()| ExitCode::SUCCESS), 1);
     }
     let cli = cli::Cli::parse();
+    if matches!(cli.command, cli::Command::Agent(_) | cli::Command::Dev(_)) {
+        limits::reset_umask();
+    }
     let failure_exit_code = cli.command.failure_exit_code();
     report(commands::run(cli), failure_exit_code)
 }

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod defaults;
 pub mod journal;
 pub mod kubeconfig;
+pub mod limits;
 mod moved_modules;
 pub mod process;
 pub mod runtime;
