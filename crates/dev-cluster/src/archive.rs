@@ -8,7 +8,7 @@
 
 use crate::cluster::{Cluster, Host};
 use crate::daemon::HostOp;
-use crate::{api, host, lifecycle, ready, runtime, settings, user_kubeconfig};
+use crate::{api, host, lifecycle, ready, registry, runtime, settings, user_kubeconfig};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use kybern_config::cli::DevSettings;
@@ -62,7 +62,7 @@ fn power_off_nodes(cluster: &Cluster) -> Result<()> {
     let result = runtime()?.block_on(async {
         let removals = try_join_all(cluster.nodes().map(|node| remove_containers(cluster, node)));
         tokio::time::timeout(STOP_TIMEOUT, removals).await.context("the containers do not stop")??;
-        api::mark_pods_not_ready(cluster).await
+        api::mark_pods_stopped(cluster).await
     });
     result.and_then(|()| cluster.nodes().try_for_each(|node| host::poweroff(cluster, node)))
 }
@@ -100,20 +100,26 @@ fn write(cluster: &Cluster, archive: &NamedTempFile) -> Result<()> {
     let descriptor = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(archive));
     let mut command = tar("--create", Path::new(&descriptor));
     command.args(["--sparse", "--directory"]).arg(cluster.dir()).arg(DEFINITION);
-    command.args(entries.filter(|entry| cluster.dir().join(entry).exists()));
+    command.args(entries.chain([registry::DIR.into()]).filter(|entry| cluster.dir().join(entry).exists()));
     command.arg("--directory").arg(scratch.path()).args([SNAPSHOT, SNAPSHOT_KEY]);
     run(command)?;
     Ok(archive.as_file().sync_all()?)
 }
 
-/// Returns the definition of a copy: the name and network of `new`, the saved settings, and the user's changes.
-pub fn define_copy(file: &Path, mut new: Cluster, settings: &DevSettings) -> Result<Cluster> {
+/// Returns the definition of the saved cluster.
+pub fn read_definition(file: &Path) -> Result<Cluster> {
     ensure!(file.is_file(), "--from {}: there is no such file", file.display());
     let mut command = tar("--extract", file);
     command.args(["--to-stdout", "--occurrence", DEFINITION]);
-    let saved: Cluster = run(command)
+    run(command)
         .and_then(|text| Ok(kybern_json::from_slice(&text)?))
-        .with_context(|| format!("cannot read {} as an archive from `kybern dev save`", file.display()))?;
+        .with_context(|| format!("cannot read {} as an archive from `kybern dev save`", file.display()))
+}
+
+/// Returns the definition of a copy: the name and network of `new`, the saved settings, and the user's changes.
+pub fn define_copy(file: &Path, mut new: Cluster, settings: &DevSettings) -> Result<Cluster> {
+    let saved = read_definition(file)?;
+    new.former_registry_ports = saved.registry_ports();
     let nodes = saved.nodes().count();
     new.resize(saved.servers().count(), nodes)?;
     let Cluster { server_token, agent_token, extra_args, outside_access, ports, .. } = saved;
@@ -137,8 +143,9 @@ pub fn restore(cluster: &Cluster, file: &Path) -> Result<()> {
     let mut command = tar("--extract", file);
     command.arg("--directory").arg(scratch.path());
     run(command).with_context(|| format!("cannot unpack {}; it is damaged, or the disk is full", file.display()))?;
-    for node in cluster.nodes().filter(|node| scratch.path().join(&node.name).exists()) {
-        std::fs::rename(scratch.path().join(&node.name), cluster.host_dir(node))?;
+    let entries = cluster.nodes().map(|node| node.name.as_str()).chain([registry::DIR]);
+    for entry in entries.filter(|entry| scratch.path().join(entry).exists()) {
+        std::fs::rename(scratch.path().join(entry), cluster.dir().join(entry))?;
     }
     let first_server = cluster.servers().next().context("a cluster has a server")?;
     run_snapshot_command(&scratch, "restore", "--data-dir", &cluster.host_dir(first_server))

@@ -1,4 +1,4 @@
-//! Removes the processes, cgroups and directories of a dev cluster, whatever state it is in.
+//! Removes the processes and directories of a dev cluster, whatever state it is in.
 
 use super::cluster::{Cluster, RUN_DIR};
 use anyhow::{Context, Result, bail};
@@ -45,8 +45,13 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
         // Compare only the prefix: if the binary has been replaced, the `exe` link ends with " (deleted)".
         exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&*program_name.to_string_lossy()))
     };
+    // Like containers, a node's DNS server and proxy outlive its agent.
+    let is_orphan = |pid: &Pid| {
+        let command_line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        runs_this_program(pid) && command_line.split('\0').nth(1) != Some("node-daemon")
+    };
     for _ in 0..MAX_ATTEMPTS {
-        let orphans: Vec<Pid> = find_processes(cluster).into_iter().filter(runs_this_program).collect();
+        let orphans: Vec<Pid> = find_processes(cluster).into_iter().filter(is_orphan).collect();
         if orphans.is_empty() {
             return Ok(());
         }
@@ -64,7 +69,7 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
         .into_iter()
         .filter_map(|netns| Some(std::fs::metadata(kybern_node_network::net::netns::path(&netns)).ok()?.ino()))
         .collect();
-    let cgroup = format!("/kybern/{}/", cluster.name);
+    let cgroup = format!("/kybern/{}/node-", cluster.name);
     // A container on this machine may have a cluster with the same name, below the container's own cgroup.
     let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let is_in_cgroup = |line: &str| line.split_once(&cgroup).is_some_and(|(parent, _)| own_cgroups.contains(parent));
@@ -105,33 +110,33 @@ fn is_cluster_command(cluster: &Cluster, command_line: &str) -> bool {
     }
 }
 
-/// Removes the cluster's cgroups in all hierarchies (cgroup v1) or in the only one (v2).
-pub fn remove_cgroups(cluster: &Cluster) {
-    let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
-    let roots = hierarchies.filter_map(|entry| Some(entry.ok()?.path())).chain([PathBuf::from("/sys/fs/cgroup")]);
-    for root in roots {
-        remove_cgroup_tree(&root.join("kybern").join(&cluster.name));
-        let _ = std::fs::remove_dir(root.join("kybern"));
-    }
+/// Returns the entries of the hosts and the daemon in a cluster's run directory or cgroup. Earlier releases allowed
+/// names with which a cluster shares these with an installed agent.
+pub fn own_entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let is_own = |name: &str| ["server-", "node-", "daemon"].iter().any(|prefix| name.starts_with(prefix));
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_own)).map(|entry| entry.path())
 }
 
-fn remove_cgroup_tree(dir: &Path) {
-    let Ok(entries) = std::fs::read_dir(dir) else { return };
-    for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())) {
-        remove_cgroup_tree(&entry.path());
-    }
-    let _ = std::fs::remove_dir(dir);
+/// Removes the cluster's run directory, which must have no mounts.
+pub fn remove_run_dir(cluster: &Cluster) -> Result<()> {
+    let _ = std::fs::remove_file(cluster.daemon_socket());
+    own_entries(&cluster.run_dir()).try_for_each(|dir| remove_tree(&dir))?;
+    let _ = std::fs::remove_dir(cluster.run_dir());
+    Ok(())
 }
 
-/// Removes the cluster's directories.
+/// Removes the cluster's data, and the shared parent directories if no other cluster needs them.
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
 pub fn remove_files(cluster: &Cluster) -> Result<()> {
-    for dir in [cluster.run_dir(), cluster.dir()] {
-        remove_tree(&dir)?;
+    remove_tree(&cluster.dir())?;
+    let _lock = crate::cluster::lock_all()?;
+    if Cluster::all().is_empty() {
+        crate::cgroups::remove_shared_parent();
+        let _ = std::fs::remove_dir(RUN_DIR);
     }
-    let _ = std::fs::remove_dir(RUN_DIR);
     Ok(())
 }
 
@@ -168,5 +173,14 @@ mod tests {
         ] {
             assert_eq!(belongs(command), expected, "{command}");
         }
+    }
+
+    #[test]
+    fn the_entries_of_an_installed_agent_are_not_a_clusters() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["net.d", "burstable", "pod1", "node-1"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+        }
+        assert_eq!(own_entries(dir.path()).collect::<Vec<_>>(), [dir.path().join("node-1")]);
     }
 }

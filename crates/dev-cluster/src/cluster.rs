@@ -10,13 +10,18 @@ use kybern_config::cli::DevExtraArgs;
 use kybern_node_agent::config::Paths;
 use kybern_support::defaults;
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 /// Directory for the clusters' data.
 pub const STATE_DIR: &str = "/var/lib/kybern/dev";
 /// Directory for the clusters' sockets, pid files and mounts.
 pub const RUN_DIR: &str = defaults::RUN_DIR;
+/// Names that an installed agent uses beside the clusters' names, in [`RUN_DIR`] and in its cgroup.
+const RESERVED_NAMES: [&str; 3] = ["cdi", "cni", "kubepods"];
+/// The preferred subnet. Podman allocates its networks from 10.89.0.0/24 upwards, and an idle one has no route.
+const FIRST_SUBNET: u8 = 128;
 
 /// The role of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +78,43 @@ pub struct Cluster {
     /// The process whose exit deletes the cluster.
     #[serde(default)]
     pub(crate) owner: Option<Owner>,
+    /// The address of the image registry on this machine, if the cluster has one.
+    #[serde(default)]
+    pub(crate) registry: Option<SocketAddrV4>,
+    /// The ports that the registry had before an update or a copy. The images of existing pods still name them.
+    #[serde(default)]
+    pub(crate) former_registry_ports: BTreeSet<u16>,
+}
+
+/// Keeps other commands from defining a cluster, or from removing what all clusters share, until the result is dropped.
+pub(crate) fn lock_all() -> Result<std::fs::File> {
+    std::fs::create_dir_all(STATE_DIR)?;
+    let dir = std::fs::File::open(STATE_DIR)?;
+    dir.lock()?;
+    Ok(dir)
+}
+
+/// Returns the sorted names of the clusters' directories.
+pub(crate) fn names() -> Result<Vec<String>> {
+    let entries = match std::fs::read_dir(STATE_DIR) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(|e| read_error(STATE_DIR.as_ref(), e))?,
+    };
+    let mut names: Vec<String> = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+    names.retain(|name| is_valid_name(name));
+    names.sort();
+    Ok(names)
+}
+
+fn is_valid_name(name: &str) -> bool {
+    name.len() <= 8
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
+}
+
+fn read_error(path: &Path, error: std::io::Error) -> anyhow::Error {
+    let remedy = if error.kind() == std::io::ErrorKind::PermissionDenied { "; run this command with sudo" } else { "" };
+    anyhow::anyhow!("cannot read {}: {error}{remedy}", path.display())
 }
 
 /// Returns the network 10.89.`subnet`.0/24.
@@ -87,15 +129,14 @@ impl Cluster {
     /// # Errors
     /// Fails if the name or the size is invalid, or if no subnet is free.
     pub fn plan(name: &str, servers: usize, nodes: usize, used_ranges: &[Ipv4Net]) -> Result<Self> {
-        let is_valid_name = !name.is_empty()
-            && name.len() <= 8
-            && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
-            && name.as_bytes()[0].is_ascii_lowercase();
-        if !is_valid_name {
+        if !is_valid_name(name) {
             bail!("cluster name {name:?}: use up to 8 lower-case letters and digits, beginning with a letter");
         }
+        if RESERVED_NAMES.contains(&name) {
+            bail!("cluster name {name:?}: an installed agent uses this name; choose another one");
+        }
         let is_free = |subnet: &u8| !used_ranges.iter().any(|used| crate::routes::overlap(*used, network(*subnet)));
-        let subnet = (0..=255).find(is_free).context(
+        let subnet = (FIRST_SUBNET..=u8::MAX).chain((0..FIRST_SUBNET).rev()).find(is_free).context(
             "cannot choose a network: this machine's routes and other dev clusters use all of 10.89.0.0/16; remove one \
              of them, or run the cluster in a container",
         )?;
@@ -112,6 +153,8 @@ impl Cluster {
             listen_on_all_addresses: false,
             user_kubeconfigs: Vec::new(),
             owner: None,
+            registry: None,
+            former_registry_ports: BTreeSet::new(),
         };
         cluster.resize(servers, nodes)?;
         Ok(cluster)
@@ -146,7 +189,7 @@ impl Cluster {
                 Ok(Some(kybern_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?))
             }
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
+            Err(e) => Err(read_error(&path, e)),
         }
     }
 
@@ -166,11 +209,7 @@ impl Cluster {
 
     /// Returns all dev clusters on this machine.
     pub fn all() -> Vec<Self> {
-        let Ok(dir) = std::fs::read_dir(STATE_DIR) else { return Vec::new() };
-        let mut clusters: Vec<Self> =
-            dir.filter_map(|e| Self::load(e.ok()?.file_name().to_str()?).ok().flatten()).collect();
-        clusters.sort_by(|a, b| a.name.cmp(&b.name));
-        clusters
+        names().unwrap_or_default().iter().filter_map(|name| Self::load(name).ok().flatten()).collect()
     }
 
     /// Writes the cluster's definition to its `cluster.json`.
@@ -334,6 +373,11 @@ impl Cluster {
         Ipv4Addr::new(10, 89, self.subnet, 1)
     }
 
+    /// Returns the ports at which the nodes find the registry.
+    pub(crate) fn registry_ports(&self) -> BTreeSet<u16> {
+        self.former_registry_ports.iter().copied().chain(self.registry.map(|address| address.port())).collect()
+    }
+
     /// Returns the path of a host's cgroup below the root of each hierarchy.
     pub fn cgroup(&self, host: &Host) -> String {
         format!("kybern/{}/{}", self.name, host.name)
@@ -349,8 +393,8 @@ mod tests {
         let first = Cluster::plan("dev", 3, 2, &[]).unwrap();
         let second = Cluster::plan("two", 1, 1, &[first.network()]).unwrap();
         assert_eq!(first.hosts.len(), 5);
-        assert_eq!(first.host("node-2").unwrap().address.to_string(), "10.89.0.22");
-        assert_eq!(second.host("server-1").unwrap().address.to_string(), "10.89.1.11");
+        assert_eq!(first.host("node-2").unwrap().address.to_string(), "10.89.128.22");
+        assert_eq!(second.host("server-1").unwrap().address.to_string(), "10.89.129.11");
         assert!(Cluster::plan("dev", 1, 1, &["10.89.0.0/16".parse().unwrap()]).is_err());
     }
 
@@ -363,7 +407,7 @@ mod tests {
 
     #[test]
     fn bad_names_and_sizes_are_refused() {
-        for name in ["", "Dev", "a-b", "toolongname", "1a"] {
+        for name in ["", "Dev", "a-b", "toolongname", "1a", "cni", "kubepods"] {
             assert!(Cluster::plan(name, 3, 2, &[]).is_err(), "{name}");
         }
         assert!(Cluster::plan("dev", 0, 2, &[]).is_err());

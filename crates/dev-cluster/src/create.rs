@@ -1,11 +1,14 @@
 //! `kybern dev create` and `kybern dev run`.
 
-use crate::cluster::{Cluster, STATE_DIR};
+use crate::cluster::{Cluster, lock_all};
 use crate::owner::Owner;
-use crate::{archive, credentials, lifecycle, ports, routes, runtime, settings, user_kubeconfig};
+use crate::{
+    address_pools, archive, credentials, lifecycle, ports, registry, routes, runtime, settings, user_kubeconfig,
+};
 use anyhow::{Result, anyhow, bail};
 use kybern_config::cli::{DevCreateArgs, DevSettings};
 use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -34,9 +37,7 @@ pub fn create(args: DevCreateArgs, mode: Mode) -> Result<Cluster> {
     let started = Instant::now();
     let (name, settings) = settings::resolve(args.settings)?;
     // Concurrent commands must not choose the same network or port.
-    std::fs::create_dir_all(STATE_DIR)?;
-    let allocation_lock = File::open(STATE_DIR)?;
-    allocation_lock.lock()?;
+    let allocation_lock = lock_all()?;
     let existing = Cluster::load(&name)?;
     let mut cluster = match &existing {
         Some(existing) => redefine(existing, &settings, args.from.is_some(), &mode)?,
@@ -50,9 +51,9 @@ pub fn create(args: DevCreateArgs, mode: Mode) -> Result<Cluster> {
     cluster.save()?;
     drop(allocation_lock);
 
-    let prepared =
-        if existing.is_some() { credentials::renew(&cluster) } else { initialize(&mut cluster, args.from.as_deref()) };
-    let Err(error) = prepared.and_then(|()| start(&cluster, mode.wait, started)) else { return Ok(cluster) };
+    let from = args.from.as_deref().filter(|_| existing.is_none());
+    let prepared = if existing.is_some() { credentials::renew(&cluster) } else { initialize(&mut cluster, from) };
+    let Err(error) = prepared.and_then(|()| start(&cluster, from, mode.wait, started)) else { return Ok(cluster) };
     let has_logs = cluster.dir().join("daemon.log").exists();
     if !is_kept {
         lifecycle::delete(&cluster).map_err(|e| anyhow!("{error:#}; cannot remove the cluster: {e:#}"))?;
@@ -66,7 +67,7 @@ pub fn create(args: DevCreateArgs, mode: Mode) -> Result<Cluster> {
 
 /// Returns the definition of a new cluster.
 fn define(name: &str, settings: &DevSettings, from: Option<&Path>) -> Result<Cluster> {
-    let other_clusters = Cluster::all();
+    let mut other_clusters = Cluster::all();
     let mut used_ranges = routes::used_ranges()?;
     used_ranges.extend(other_clusters.iter().map(Cluster::network));
     let defaults =
@@ -76,7 +77,13 @@ fn define(name: &str, settings: &DevSettings, from: Option<&Path>) -> Result<Clu
         None => settings::apply(settings, &defaults)?,
     };
     if settings.api_port.is_none() {
-        cluster.api_port = ports::choose_api_port(&cluster, &other_clusters)?;
+        cluster.api_port = ports::choose_port(kybern_support::defaults::API_PORT, &cluster, &other_clusters)?;
+    }
+    // In a container, the user could not reach a registry on the loopback interface, but tools would try to.
+    if settings.registry.is_none() && !cluster.listen_on_all_addresses {
+        other_clusters.push(cluster.clone());
+        let port = ports::choose_port(registry::FIRST_PORT, &cluster, &other_clusters)?;
+        cluster.registry = Some(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
     }
     Ok(cluster)
 }
@@ -119,15 +126,21 @@ fn initialize(cluster: &mut Cluster, from: Option<&Path>) -> Result<()> {
     cluster.save()
 }
 
-fn start(cluster: &Cluster, wait: bool, started: Instant) -> Result<()> {
+fn start(cluster: &Cluster, from: Option<&Path>, wait: bool, started: Instant) -> Result<()> {
     lifecycle::start(cluster)?;
+    if let Some(file) = from {
+        runtime()?.block_on(address_pools::move_to_copy(&archive::read_definition(file)?, cluster))?;
+    }
     if wait {
         lifecycle::wait_until_ready(cluster, started)?;
     }
     user_kubeconfig::add_contexts(cluster)?;
     println!("api: {}", cluster.api_url());
     println!("kubeconfig: {}", cluster.kubeconfig().display());
-    println!("web console: kybern console --kubeconfig {}", cluster.kubeconfig().display());
+    if let Some(host) = registry::host_name(cluster) {
+        println!("registry: {host}");
+    }
+    println!("web console: {}", user_kubeconfig::console_command(cluster));
     Ok(())
 }
 

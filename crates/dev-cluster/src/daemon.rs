@@ -3,7 +3,8 @@
 //! socket and receives one line in response.
 
 use super::cluster::Cluster;
-use super::{host, image_cache, node_ports, outside, owner, ports};
+use super::load_balancer::keep_accepting;
+use super::{host, image_cache, node_ports, outside, owner, ports, registry};
 use anyhow::{Context, Result, anyhow};
 use kybern_supervise::{catch_panic, restart_on_panic, restart_until_cancelled};
 use kybern_support::clock;
@@ -101,6 +102,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let cluster = Arc::new(cluster);
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     ports::start(&cluster, &cancel)?;
+    let registry = registry::start(&cluster, &cancel)?;
     let mut hosts = BTreeMap::new();
     let failures = Arc::<FailureCounts>::default();
     let mut tasks = tokio::task::JoinSet::new();
@@ -108,7 +110,13 @@ pub async fn run(cluster: Cluster) -> Result<()> {
         let (command_sender, command_receiver) = mpsc::channel::<HostCommand>(4);
         hosts.insert(host.name.clone(), command_sender);
         let (host_cluster, host_spec) = (cluster.clone(), host.clone());
-        let start_program: StartProgram = Box::new(move |offset| host::spawn(&host_cluster, &host_spec, offset));
+        let registry = registry.clone();
+        let start_program: StartProgram = Box::new(move |offset| {
+            if let Some(Err(e)) = registry.as_ref().map(|registry| registry.serve_on(&host_cluster, &host_spec)) {
+                tracing::error!("cannot serve the registry on this host: {e:#}");
+            }
+            host::spawn(&host_cluster, &host_spec, offset)
+        });
         tasks.spawn(
             HostRunner::new(&host.name, start_program, command_receiver, failures.clone(), cancel.clone()).run(),
         );
@@ -133,8 +141,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let listener = UnixListener::bind(cluster.daemon_socket()).context("cannot bind the daemon's socket")?;
     loop {
         tokio::select! {
-            accepted = listener.accept() => {
-                let (stream, _) = accepted?;
+            (stream, _) = keep_accepting(|| listener.accept()) => {
                 let request = serve_connection(stream, hosts.clone(), failures.clone(), cancel.clone());
                 tokio::spawn(catch_panic("dev-request", request));
             }

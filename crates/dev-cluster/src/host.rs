@@ -2,7 +2,7 @@
 //! network namespace, with the host's name as its host name.
 
 use super::cluster::{Cluster, Host, Role};
-use crate::{cleanup, image_cache, net, outside, runtime};
+use crate::{cleanup, image_cache, net, outside, runtime, shared_files};
 use anyhow::{Context, Result};
 use kybern_node_agent::teardown::teardown;
 use kybern_node_network::net::netns;
@@ -16,6 +16,11 @@ use tokio::process::{Child, Command};
 
 /// The name of the file with registry settings in a node's directory.
 pub const REGISTRIES_FILE: &str = "registries.yaml";
+/// The name of the directory with containerd's drop-in files in a node's directory.
+const CONTAINERD_CONFIG_DIR: &str = "containerd.d";
+/// Variables that describe an installed Kybern or the caller's login. The hosts do not inherit them.
+const FOREIGN_VARIABLES: [&str; 5] =
+    ["KYBERN_URL", "KYBERN_AGENT_TOKEN", "NOTIFY_SOCKET", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS"];
 
 /// Returns the command-line arguments for a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
@@ -23,6 +28,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut add_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
     add_flag("data-dir", cluster.host_dir(host).display().to_string());
+    add_flag("config", "/dev/null".into());
     add_flag("node-name", host.name.clone());
     let addresses: Vec<String> =
         cluster.interface_addresses(host.address).iter().map(|a| a.addr().to_string()).collect();
@@ -79,6 +85,10 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
                 add_flag(key, value.into());
             }
             add_flag("private-registry", cluster.host_dir(host).join(REGISTRIES_FILE).display().to_string());
+            // A host may run a release without this flag, so it is passed only where it makes a difference.
+            if Path::new(defaults::CONTAINERD_CONFIG_DIR).exists() {
+                add_flag("containerd-config-dir", CONTAINERD_CONFIG_DIR.into());
+            }
             args.insert(0, "agent".into());
             args.extend_from_slice(&cluster.extra_args.node);
         }
@@ -98,11 +108,17 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     if host.role == Role::Node && !dir.join(REGISTRIES_FILE).exists() {
         std::fs::write(dir.join(REGISTRIES_FILE), "")?;
     }
+    if host.role == Role::Node && Path::new(defaults::CONTAINERD_CONFIG_DIR).exists() {
+        std::fs::create_dir_all(dir.join(CONTAINERD_CONFIG_DIR))?;
+    }
     let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
     // `kybern upgrade` installs each host's new binary at this path.
     let installed_binary = dir.join("kybern");
     let mut command = Command::new(newer_binary(&installed_binary, &std::env::current_exe()?));
     command.env(PROGRAM_VARIABLE, installed_binary);
+    for name in FOREIGN_VARIABLES {
+        command.env_remove(name);
+    }
     if cluster.outside_access {
         command.envs(outside::http_proxy::host_environment(cluster));
     }
@@ -132,6 +148,7 @@ pub fn poweroff(cluster: &Cluster, host: &Host) -> Result<()> {
     // The host leaves the network even after an error. Its run directory stays then, because it may contain mounts.
     let network_result = net::remove_host(cluster, host);
     teardown_result?;
+    shared_files::remove_runtime_state(&cluster.node_paths(host));
     cleanup::remove_tree(&cluster.host_run_dir(host)).and(network_result)
 }
 
@@ -172,7 +189,7 @@ mod tests {
         assert!(!command_line("server-1").contains("--server "));
         assert_eq!(["server-1", "server-2"].map(|name| command_line(name).contains("--agent-token")), [true, false]);
         assert!(
-            command_line("server-2").contains("--server https://10.89.0.11:6443")
+            command_line("server-2").contains("--server https://10.89.128.11:6443")
                 && !command_line("server-2").contains("cluster-init")
         );
         assert!(

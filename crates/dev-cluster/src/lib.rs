@@ -4,8 +4,10 @@
 #[macro_use]
 extern crate kybern_support;
 
+mod address_pools;
 mod api;
 mod archive;
+mod cgroups;
 mod cleanup;
 pub mod cluster;
 mod create;
@@ -21,8 +23,10 @@ mod outside;
 mod owner;
 mod ports;
 pub mod ready;
+mod registry;
 mod routes;
 mod settings;
+mod shared_files;
 mod update;
 mod user_kubeconfig;
 
@@ -56,13 +60,19 @@ pub fn run(command: DevCommand) -> Result<()> {
             Ok(())
         }
         DevCommand::Stop { host: Some(host), cluster } => send_op(HostOp::Stop, &DevHostArgs { host, cluster }),
-        DevCommand::Stop { host: None, cluster } => lifecycle::stop(&Cluster::load_existing(&cluster.name)?),
+        DevCommand::Stop { host: None, cluster } => {
+            lifecycle::stop(&Cluster::load_existing(&cluster.name)?)?;
+            eprintln!("containers keep running; `kybern dev poweroff --name {}` ends them", cluster.name);
+            Ok(())
+        }
         DevCommand::Start(args) => {
             // After `kybern dev poweroff`, the host has no network namespace, so recreate it.
             lifecycle::restore_network(&Cluster::load_existing(&args.cluster.name)?)?;
             send_op(HostOp::Start, &args)
         }
-        DevCommand::Poweroff(args) => {
+        DevCommand::Poweroff { host: None, cluster } => lifecycle::shut_down(&Cluster::load_existing(&cluster.name)?),
+        DevCommand::Poweroff { host: Some(host), cluster } => {
+            let args = DevHostArgs { host, cluster };
             send_op(HostOp::Stop, &args)?;
             with_host(&args, host::poweroff)
         }
@@ -72,6 +82,8 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Daemon(args) => {
             let cluster = Cluster::load_existing(&args.name)?;
             let _telemetry = telemetry::start("kybern-dev", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
+            kybern_support::limits::use_service_limits();
+            cgroups::leave_session(&cluster);
             runtime()?.block_on(daemon::run(cluster))
         }
     }
@@ -139,10 +151,13 @@ pub fn cluster_names() -> Vec<String> {
 
 fn list() -> Result<()> {
     let runtime = runtime()?;
-    for cluster in Cluster::all() {
+    let mut result = Ok(());
+    for name in cluster::names()? {
+        let Ok(Some(cluster)) = Cluster::load(&name).map_err(|error| result = Err(error)) else { continue };
+        let registry = registry::host_name(&cluster).map(|host| format!("  registry {host}")).unwrap_or_default();
         let response = runtime.block_on(daemon::send_request(&cluster, HostOp::Status, None)).unwrap_or_default();
         println!(
-            "{}  api https://127.0.0.1:{}  kubeconfig {}",
+            "{}  api https://127.0.0.1:{}  kubeconfig {}{registry}",
             cluster.name,
             cluster.api_port,
             cluster.kubeconfig().display()
@@ -154,5 +169,5 @@ fn list() -> Result<()> {
             println!("  {:<10} {:<6} {:<12} {status}", host.name, role, cluster.primary_address(host.address));
         }
     }
-    Ok(())
+    result
 }

@@ -2,7 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::daemon::{self, HostOp};
-use crate::{cleanup, image_cache, net, outside, ports, ready, routes, runtime, user_kubeconfig};
+use crate::{
+    cgroups, cleanup, image_cache, net, outside, ports, ready, routes, runtime, shared_files, user_kubeconfig,
+};
 use anyhow::{Context, Result, bail};
 use kybern_node_agent::teardown::unmount_below;
 use std::io::Read;
@@ -20,7 +22,7 @@ pub fn require_root() -> Result<()> {
     Ok(())
 }
 
-/// Checks the programs that a cluster needs, before anything is created.
+/// Checks the programs and kernel modules that a cluster needs, before anything is created.
 pub fn preflight(cluster: &Cluster) -> Result<()> {
     let required_programs: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
     let has_nodes = cluster.nodes().next().is_some();
@@ -30,6 +32,12 @@ pub fn preflight(cluster: &Cluster) -> Result<()> {
         if !is_on_path(program) {
             bail!("{program} is missing; install it with `apt-get install {package}`");
         }
+    }
+    if has_nodes && !kybern_node_network::kernel::ensure_bridge_filter() {
+        bail!(
+            "cannot load the kernel module br_netfilter, which pods need to reach each other; run \
+             `sudo modprobe br_netfilter` on the machine, outside any container"
+        );
     }
     Ok(())
 }
@@ -121,8 +129,9 @@ fn start_daemon(cluster: &Cluster) -> Result<()> {
 /// Stops the daemon, which first stops the programs of all hosts. Containers keep running.
 pub fn stop(cluster: &Cluster) -> Result<()> {
     image_cache::fill(cluster)?;
-    request(cluster, HostOp::Stop, None)?;
-    wait_for_daemon_exit(&cluster.daemon_socket());
+    if request(cluster, HostOp::Stop, None).is_ok() {
+        wait_for_daemon_exit(&cluster.daemon_socket());
+    }
     // Removing the socket is the daemon's last step, so if the socket is still there, the daemon died before it had
     // stopped all hosts.
     if cluster.daemon_socket().exists() {
@@ -149,13 +158,17 @@ pub fn shut_down(cluster: &Cluster) -> Result<()> {
     cleanup::kill_processes(cluster)?;
     outside::remove(cluster)?;
     unmount_below(&[&cluster.run_dir(), &cluster.dir()])?;
-    cleanup::remove_cgroups(cluster);
+    cgroups::remove(cluster);
+    cluster.nodes().for_each(|node| shared_files::remove_runtime_state(&cluster.node_paths(node)));
+    shared_files::restore_shutdown_delay();
+    cleanup::remove_run_dir(cluster)?;
     net::down(cluster)
 }
 
 /// Shuts a cluster down and deletes its data.
 pub fn delete(cluster: &Cluster) -> Result<()> {
     shut_down(cluster)?;
+    cluster.nodes().for_each(|node| shared_files::remove_cni_results(&cluster.node_paths(node)));
     cleanup::remove_files(cluster)
 }
 

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout for connecting to a server, after which the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Size in bytes of the buffer for each direction of a connection.
 const COPY_BUFFER_SIZE: usize = 64 << 10;
 
@@ -46,9 +47,20 @@ pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: Can
     cancel.run_until_cancelled(accept).await;
 }
 
+/// Returns the next connection. Pauses after an error, which usually means that no file descriptor is free.
+pub async fn keep_accepting<T, F: Future<Output = std::io::Result<T>>>(accept: impl Fn() -> F) -> T {
+    loop {
+        match accept().await {
+            Ok(connection) => return connection,
+            Err(e) => tracing::warn!("cannot accept a connection: {e}"),
+        }
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+    }
+}
+
 async fn accept_connections(listener: &TcpListener, balancer: &Arc<Balancer>, cancel: &CancellationToken) {
     loop {
-        let Ok((mut client, _)) = listener.accept().await else { continue };
+        let (mut client, _) = keep_accepting(|| listener.accept()).await;
         let (balancer, cancel) = (balancer.clone(), cancel.clone());
         tokio::spawn(catch_panic("dev-connection", async move {
             let Some(mut server) = balancer.connect().await else { return };

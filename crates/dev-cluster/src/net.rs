@@ -145,10 +145,13 @@ fn create_veth_pair(cluster: &Cluster, port: &str, host: Option<&Host>, host_lin
         // through this process's PID.
         None => format!("/proc/{}/ns/net", std::process::id()).into(),
     };
+    // A host keeps its MAC address when it is powered on again, because its neighbours have cached it.
+    let [a, b, c, d] = host.map_or_else(|| cluster.machine_address(), |host| host.address).octets();
     let (port, temporary_name, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
     in_netns(&cluster.bridge_netns(), move || async move {
         let links = Links::open()?;
         links.add_veth(&port, &temporary_name, MTU).await?;
+        links.set_mac(&temporary_name, [0x02, 0x6b, a, b, c, d]).await?;
         links.rename(&temporary_name, &host_link).await?;
         links.move_to(&host_link, &target_netns).await
     })

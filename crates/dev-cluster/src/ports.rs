@@ -32,16 +32,22 @@ impl FromStr for PortMapping {
     }
 }
 
-/// Returns the first API port that is free and belongs to no other cluster.
-pub fn choose_api_port(cluster: &Cluster, other_clusters: &[Cluster]) -> Result<u16> {
-    (defaults::API_PORT..=u16::MAX)
-        .filter(|port| other_clusters.iter().all(|other| other.api_port != *port))
+/// Returns the first port from `first` that is free, and that none of the defined clusters will listen on.
+pub fn choose_port(first: u16, cluster: &Cluster, defined: &[Cluster]) -> Result<u16> {
+    let is_forwarded = |cluster: &Cluster, port| cluster.ports.iter().flatten().any(|mapping| mapping.machine == port);
+    let is_taken = |cluster: &Cluster, port| {
+        is_forwarded(cluster, port) || cluster.registry.is_some_and(|address| address.port() == port)
+    };
+    (first..=u16::MAX)
+        .filter(|port| !is_taken(cluster, *port))
+        .filter(|port| defined.iter().all(|other| other.api_port != *port && !is_taken(other, *port)))
         .find(|port| TcpListener::bind((cluster.listen_address(), *port)).is_ok())
         .context("cannot listen on any port; check that the loopback interface is up")
 }
 
 /// Fails if a port that the cluster needs is in use. Warns if a default port is.
 pub fn check(cluster: &Cluster) -> Result<()> {
+    let _registry = cluster.registry.map(|address| listen(address.into(), "--registry")).transpose()?;
     bind_all(cluster).map(drop)
 }
 
@@ -57,16 +63,16 @@ pub fn spawn_forwarder(listener: TcpListener, targets: Vec<SocketAddr>, cancel: 
     Ok(())
 }
 
+/// Opens a port that the user can change with `flag`.
+pub fn listen(address: SocketAddr, flag: &str) -> Result<TcpListener> {
+    TcpListener::bind(address).map_err(|e| {
+        anyhow!("cannot listen on {address}: {e}; find its user with `ss -ltnp`, or choose another port with {flag}")
+    })
+}
+
 /// Returns the cluster's listeners, each with its targets.
 fn bind_all(cluster: &Cluster) -> Result<Vec<(TcpListener, Vec<SocketAddr>)>> {
-    let bind = |port: u16, flag: &str| {
-        let address = SocketAddr::from((cluster.listen_address(), port));
-        TcpListener::bind(address).map_err(|e| {
-            anyhow!(
-                "cannot listen on {address}: {e}; find its user with `ss -ltnp`, or choose another port with {flag}"
-            )
-        })
-    };
+    let bind = |port: u16, flag: &str| listen((cluster.listen_address(), port).into(), flag);
     let servers =
         cluster.servers().map(|host| (cluster.primary_address(host.address), defaults::API_PORT).into()).collect();
     let mut listeners = vec![(bind(cluster.api_port, "--api-port")?, servers)];

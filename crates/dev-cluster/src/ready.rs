@@ -13,7 +13,6 @@ use kybern_node_agent::tail::tail;
 use kybern_node_runtime::cri;
 use serde::Deserialize;
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -34,15 +33,12 @@ const LOG_TAIL_BYTES: u64 = 8 << 10;
 /// # Errors
 /// Fails after the timeout, or if a host's program keeps failing.
 pub async fn wait(cluster: &Cluster, report: impl Fn(&str)) -> Result<()> {
-    let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
-    let servers =
-        futures::future::join_all(cluster.servers().map(|host| wait_for_server(cluster.server_url(host), &connection)));
-    with_timeout(cluster, "the servers", servers).await?;
+    wait_for_servers(cluster).await?;
     report("all servers ready");
     if cluster.nodes().next().is_none() {
         return Ok(());
     }
-    let transport = Arc::new(HttpTransport::new(connection)?);
+    let transport = crate::api::connect(cluster)?;
     let cancel = CancellationToken::new();
     let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
     let nodes = informers.all(&Resource::new("", "v1", "nodes"));
@@ -54,6 +50,15 @@ pub async fn wait(cluster: &Cluster, report: impl Fn(&str)) -> Result<()> {
     cancel.cancel();
     result?;
     report("all nodes ready");
+    Ok(())
+}
+
+/// Waits until all servers are ready.
+pub(crate) async fn wait_for_servers(cluster: &Cluster) -> Result<()> {
+    let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
+    let servers =
+        futures::future::join_all(cluster.servers().map(|host| wait_for_server(cluster.server_url(host), &connection)));
+    with_timeout(cluster, "the servers", servers).await?;
     Ok(())
 }
 

@@ -6,10 +6,11 @@ use crate::user_kubeconfig::UserKubeconfig;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use kybern_config::cli::{Cli, DevSettings};
+use kybern_json::Value;
 use kybern_support::yaml::parse_yaml;
 use serde::Deserialize;
 use std::io::Read;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -27,11 +28,12 @@ struct ConfigFile {
     dual_stack: bool,
     ipv6_only: bool,
     api_port: Option<u16>,
-    port: Option<Vec<String>>,
+    port: Value,
     listen_address: Option<Ipv4Addr>,
-    merge_kubeconfig: bool,
-    server_arg: Option<Vec<String>>,
-    node_arg: Option<Vec<String>>,
+    registry: Option<String>,
+    merge_kubeconfig: Option<String>,
+    server_arg: Value,
+    node_arg: Value,
 }
 
 /// Returns the cluster's name, and the flags completed from the configuration file.
@@ -43,24 +45,61 @@ pub fn resolve(mut flags: DevSettings) -> Result<(String, DevSettings)> {
     flags.isolated = flags.isolated.or(file.isolated);
     flags.api_port = flags.api_port.or(file.api_port);
     flags.listen_address = flags.listen_address.or(file.listen_address);
-    flags.merge_kubeconfig = flags.merge_kubeconfig.or(file.merge_kubeconfig.then_some(None));
+    flags.merge_kubeconfig = flags.merge_kubeconfig.or_else(|| {
+        let text = file.merge_kubeconfig?;
+        parse_yaml::<bool>(&text).map_or_else(|_| Some(Some(text.into())), |is_on| is_on.then_some(None))
+    });
+    flags.registry = flags.registry.or(file.registry);
     flags.extra.dual_stack |= file.dual_stack;
     flags.extra.ipv6_only |= file.ipv6_only;
-    for (list, from_file) in [
-        (&mut flags.port, file.port),
-        (&mut flags.extra.server, file.server_arg),
-        (&mut flags.extra.node, file.node_arg),
+    for (key, list, from_file) in [
+        ("port", &mut flags.port, file.port),
+        ("server-arg", &mut flags.extra.server, file.server_arg),
+        ("node-arg", &mut flags.extra.node, file.node_arg),
     ] {
-        if let Some(values) = from_file.filter(|_| list.is_empty()) {
-            *list = if values.is_empty() { vec![NONE.into()] } else { values };
+        if list.is_empty() {
+            *list = parse_list(&from_file)
+                .with_context(|| format!("--config: {key} must be a value or a list of values"))?;
         }
     }
     Ok((flags.name.take().or(file.name).unwrap_or_else(|| "dev".into()), flags))
 }
 
+/// Returns a list of the file in the form of a repeated flag. A single value counts as a list.
+fn parse_list(value: &Value) -> Option<Vec<String>> {
+    let scalar = |item: &Value| item.as_str().map(str::to_owned).or_else(|| Some(item.as_u64()?.to_string()));
+    match value {
+        Value::Null => Some(Vec::new()),
+        Value::Array(items) if items.is_empty() => Some(vec![NONE.into()]),
+        Value::Array(items) => items.iter().map(scalar).collect(),
+        item => Some(vec![scalar(item)?]),
+    }
+}
+
+fn parse_registry(text: &str) -> Result<Option<SocketAddrV4>> {
+    if text == NONE {
+        return Ok(None);
+    }
+    let address = text.parse().map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).or_else(|_| text.parse()).ok();
+    let address = address.filter(|a| a.port() != 0 && [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].contains(a.ip()));
+    address.map(Some).with_context(|| format!("--registry {text:?}: use PORT, 0.0.0.0:PORT or none"))
+}
+
 fn read_file(path: &Path) -> Result<ConfigFile> {
     let text = std::io::read_to_string(std::fs::File::open(path)?.take(MAX_FILE_BYTES))?;
     ensure!((text.len() as u64) < MAX_FILE_BYTES, "the file must be smaller than 1 MiB");
+    let document: Value = parse_yaml(&text).unwrap_or_default();
+    match document["apiVersion"].as_str().and_then(|version| version.split('/').next()) {
+        Some("kind.x-k8s.io") => bail!(
+            "it is a file for kind; write `servers: N` and `nodes: N` for its roles, and `port: [HOST:CONTAINER]` for \
+             extraPortMappings"
+        ),
+        Some("k3d.io") => bail!(
+            "it is a file for k3d; keep `servers`, and write `nodes` for agents, `port: [HOST:CONTAINER]` for ports, \
+             and `server-arg` or `node-arg` for extraArgs"
+        ),
+        _ => {}
+    }
     Ok(parse_yaml::<Option<ConfigFile>>(&text)?.unwrap_or_default())
 }
 
@@ -78,6 +117,10 @@ pub fn apply(settings: &DevSettings, old: &Cluster) -> Result<Cluster> {
     };
     if let Some(ports) = given(&settings.port) {
         new.ports = Some(ports.iter().map(|port| port.parse()).collect::<Result<_>>()?);
+    }
+    new.registry = settings.registry.as_deref().map_or(Ok(old.registry), parse_registry)?;
+    if new.registry != old.registry {
+        new.former_registry_ports = old.registry_ports();
     }
     new.extra_args.dual_stack |= settings.extra.dual_stack;
     new.extra_args.ipv6_only |= settings.extra.ipv6_only;
@@ -162,6 +205,10 @@ mod tests {
     fn invalid_settings_are_named() {
         for (file, expected) in [
             ("kind: Cluster", "unknown field `kind`"),
+            ("kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4", "a file for kind"),
+            ("apiVersion: k3d.io/v1alpha5", "a file for k3d"),
+            ("port: {a: b}", "port must be"),
+            ("registry: 192.0.2.1:5001", "--registry"),
             ("nodes: 101", "at most 100 nodes"),
             ("api-port: 0", "--api-port 0"),
             ("port: [0]", "--port \"0\""),
@@ -171,6 +218,20 @@ mod tests {
         ] {
             let error = format!("{:#}", define(file, DevSettings::default()).unwrap_err());
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_file_takes_values_as_the_flags_do() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        for (port, merge, expected) in
+            [("8080:80", "a/b", Some(Some("a/b".into()))), ("none", "true", Some(None)), ("443", "no", None)]
+        {
+            std::fs::write(&config, format!("port: {port}\nserver-arg: --x\nmerge-kubeconfig: {merge}\nregistry: 1"))
+                .unwrap();
+            let (_, flags) = resolve(DevSettings { config: Some(config.path().into()), ..Default::default() }).unwrap();
+            assert_eq!([flags.port, flags.extra.server], [[port], ["--x"]]);
+            assert_eq!((flags.merge_kubeconfig, flags.registry.as_deref()), (expected, Some("1")));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `kybern dev update`: restarts a cluster's servers and agents with other settings, while its containers keep running.
 
 use crate::cluster::{Cluster, Host};
-use crate::{api, cleanup, credentials, host, lifecycle, runtime, settings, user_kubeconfig};
+use crate::{api, cleanup, credentials, host, lifecycle, runtime, settings, shared_files, user_kubeconfig};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_config::cli::DevSettings;
 use kybern_node_agent::teardown::unmount_below;
@@ -61,6 +61,7 @@ fn remove_nodes(old: &Cluster, new: &Cluster) -> Result<()> {
 fn remove_node(cluster: &Cluster, node: &Host) -> Result<()> {
     host::poweroff(cluster, node)?;
     runtime()?.block_on(api::delete_node(cluster, node))?;
+    shared_files::remove_cni_results(&cluster.node_paths(node));
     unmount_below(&[&cluster.host_dir(node)])?;
     cleanup::remove_tree(&cluster.host_dir(node))
 }

@@ -36,6 +36,20 @@ pub fn sudo_caller() -> Option<(u32, u32)> {
     id("SUDO_UID").filter(|uid| *uid != 0).zip(id("SUDO_GID"))
 }
 
+/// Returns the command with which the caller can open the cluster's console.
+pub fn console_command(cluster: &Cluster) -> String {
+    let Some(file) = cluster.user_kubeconfigs.last() else {
+        let sudo = if sudo_caller().is_some() { "sudo " } else { "" };
+        return format!("{sudo}kybern console --kubeconfig {}", cluster.kubeconfig().display());
+    };
+    let command = format!("kybern console --context {}", cluster.context_name());
+    if file.path.ends_with(".kube/config") {
+        command
+    } else {
+        format!("{command} --kubeconfig {}", file.path.display())
+    }
+}
+
 /// Adds or replaces the cluster's context in its users' kubeconfigs, and makes it the current one.
 pub fn add_contexts(cluster: &Cluster) -> Result<()> {
     for file in &cluster.user_kubeconfigs {
@@ -65,7 +79,9 @@ impl UserKubeconfig {
             Some((uid, _)) => User::from_uid(Uid::from_raw(uid)).ok().flatten().map(|user| user.dir),
             None => std::env::home_dir(),
         };
-        let path = path.map(Path::to_owned).or_else(|| Some(home()?.join(".kube/config")));
+        // A shell does not expand the tilde after an equals sign.
+        let path = path.unwrap_or(Path::new("~/.kube/config"));
+        let path = path.strip_prefix("~").map_or_else(|_| Some(path.to_owned()), |rest| Some(home()?.join(rest)));
         let path = std::path::absolute(path.context("cannot find your home directory; use --merge-kubeconfig=FILE")?)?;
         // In a container, only the owner of the mounted directory shows who the user is.
         let owners = path.ancestors().filter_map(|ancestor| ancestor.symlink_metadata().ok());

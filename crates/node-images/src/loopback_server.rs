@@ -1,4 +1,4 @@
-//! An HTTP server on a free loopback port, used only by this node's containerd.
+//! An HTTP server for the registry protocol, usually on a loopback port for this node's containerd.
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -40,6 +40,15 @@ impl LoopbackServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(listen_error)?;
         let port = listener.local_addr().map_err(listen_error)?.port();
         Ok(Self { listener, port })
+    }
+
+    /// Takes over a listener, which may be in another network namespace.
+    ///
+    /// # Errors
+    /// When the runtime cannot register it.
+    pub fn from_listener(listener: std::net::TcpListener) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        Ok(Self { port: listener.local_addr()?.port(), listener: listener.try_into()? })
     }
 
     /// Returns the server's URL.

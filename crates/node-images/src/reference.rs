@@ -60,7 +60,8 @@ fn split_registry(path: &str) -> (String, String) {
     }
 }
 
-fn is_valid_digest(digest: &str) -> bool {
+/// Returns true for a SHA-256 digest with its prefix.
+pub fn is_valid_digest(digest: &str) -> bool {
     digest.strip_prefix("sha256:").is_some_and(|hash| hash.len() == 64 && hash.bytes().all(is_lower_hex))
 }
 
@@ -68,7 +69,8 @@ fn is_lower_hex(b: u8) -> bool {
     b.is_ascii_digit() || (b'a'..=b'f').contains(&b)
 }
 
-fn is_valid_repository(repository: &str) -> bool {
+/// Returns true for a repository's name without the registry.
+pub fn is_valid_repository(repository: &str) -> bool {
     let is_valid_segment = |segment: &str| {
         let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         segment.bytes().next().is_some_and(is_alphanumeric)
@@ -78,7 +80,8 @@ fn is_valid_repository(repository: &str) -> bool {
     !repository.is_empty() && repository.len() <= 255 && repository.split('/').all(is_valid_segment)
 }
 
-fn is_valid_tag(tag: &str) -> bool {
+/// Returns true for a tag without the colon.
+pub fn is_valid_tag(tag: &str) -> bool {
     let is_word_character = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     tag.len() <= 128
         && tag.bytes().next().is_some_and(is_word_character)

@@ -58,6 +58,13 @@ pub fn unavailable_modules() -> Vec<&'static str> {
     missing_modules(Path::new("/")).filter(|module| !can_load(module)).collect()
 }
 
+/// Loads the missing modules. Returns false if br_netfilter is still missing, so that a node's pods cannot reach each
+/// other.
+pub fn ensure_bridge_filter() -> bool {
+    load_modules();
+    missing_modules(Path::new("/")).all(|module| module != "br_netfilter")
+}
+
 fn load_modules() {
     for module in missing_modules(Path::new("/")) {
         let reason = match Command::new("modprobe").arg(module).output() {

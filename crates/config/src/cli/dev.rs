@@ -70,7 +70,8 @@ pub enum DevCommand {
         #[arg(long)]
         print: bool,
     },
-    /// Stop a host's server or agent. Without a host, stop the whole cluster until the next `create`
+    /// Stop a host's server or agent. Without a host, stop all of them until the next `create`. Containers keep
+    /// running
     Stop {
         /// Host, for example server-1
         host: Option<String>,
@@ -83,8 +84,14 @@ pub enum DevCommand {
     /// Kill a host's server or agent with SIGKILL; it is restarted automatically
     Kill(DevHostArgs),
     /// Simulate a power failure: remove a host's containers, mounts and network, but keep its disk. Use `start` to turn
-    /// it on
-    Poweroff(DevHostArgs),
+    /// it on. Without a host, turn the whole cluster off until the next `create`
+    Poweroff {
+        /// Host, for example server-1
+        host: Option<String>,
+        /// The host's cluster.
+        #[command(flatten)]
+        cluster: DevClusterArgs,
+    },
     /// Disconnect a host from the network
     Cut(DevHostArgs),
     /// Reconnect a host to the network
@@ -137,6 +144,10 @@ pub struct DevSettings {
     /// Address of the API port and all forwarded ports: 127.0.0.1 or 0.0.0.0 [default: 127.0.0.1]
     #[arg(long, env = "KYBERN_DEV_LISTEN_ADDRESS", value_name = "ADDRESS")]
     pub listen_address: Option<Ipv4Addr>,
+    /// Port of the image registry on 127.0.0.1, or 0.0.0.0:PORT, or `none` [default: the first free port from 5001;
+    /// none with --listen-address 0.0.0.0]
+    #[arg(long, value_name = "[ADDRESS:]PORT")]
+    pub registry: Option<String>,
     /// Add the context kybern-NAME to a kubeconfig and switch to it. Without FILE, this is ~/.kube/config of the user
     /// who called sudo
     #[arg(long, value_name = "FILE", require_equals = true)]

@@ -6,6 +6,7 @@
 
 use super::{MACHINE_NAME, replace_table};
 use crate::cluster::Cluster;
+use crate::load_balancer::keep_accepting;
 use anyhow::{Context, Result};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
@@ -104,7 +105,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, cluster: Arc<Cluster>) {
 async fn serve_tcp(listener: TcpListener, cluster: Arc<Cluster>) {
     let permits = Arc::new(Semaphore::new(MAX_QUERIES));
     while let Ok(permit) = permits.clone().acquire_owned().await {
-        let Ok((mut client, _)) = listener.accept().await else { continue };
+        let (mut client, _) = keep_accepting(|| listener.accept()).await;
         let cluster = cluster.clone();
         tokio::spawn(catch_panic("dev-dns", async move {
             while let Ok(Ok(query)) = timeout(TIMEOUT, read_message(&mut client)).await
