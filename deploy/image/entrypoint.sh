@@ -9,10 +9,19 @@ set -eu
 
 mount_points() { awk -v path="$1" '$5 ~ path { print $5 }' /proc/self/mountinfo; }
 
+enable_controllers() {
+  processes=$(cat /sys/fs/cgroup/cgroup.procs)
+  for process in $processes; do
+    # This fails for the `cat` process, which has already exited.
+    echo "$process" >/sys/fs/cgroup/init/cgroup.procs 2>/dev/null || true
+  done
+  sed 's/[^ ][^ ]*/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
+}
+
 prepare() {
   # Pods can share mounts with the node only if the node's own mounts are shared.
   if ! mount --make-rshared / 2>/dev/null; then
-    echo "error: an agent needs a container with more privileges: --cap-add SYS_ADMIN --cap-add NET_ADMIN" \
+    echo "error: an agent needs a container with more privileges: --privileged, or --cap-add SYS_ADMIN --cap-add NET_ADMIN" \
       "--cap-add SYS_PTRACE --security-opt seccomp=unconfined --security-opt apparmor=unconfined" >&2
     exit 1
   fi
@@ -26,9 +35,9 @@ prepare() {
   # root, so move its processes to a child cgroup.
   if [ -e /sys/fs/cgroup/cgroup.controllers ] && grep -qx '0::/' /proc/self/cgroup; then
     mkdir -p /sys/fs/cgroup/init
-    for process in $(cat /sys/fs/cgroup/cgroup.procs); do
-      # This fails for the `cat` process, which has already exited.
-      echo "$process" >/sys/fs/cgroup/init/cgroup.procs 2>/dev/null || true
+    # Until the root has controllers, each `docker exec` starts there, which keeps them from being enabled.
+    for _ in 1 2 3 4 5; do
+      if enable_controllers; then break; fi
     done
   fi
 }

@@ -18,11 +18,11 @@ for variable in CONFIG FROM; do
   docker_arguments+=(--volume "$(realpath -- "$file"):/input/$input:ro")
   arguments+=("--$input" "/input/$input")
 done
+# The cluster loads br_netfilter from there. Docker no longer loads it.
+[ ! -d /lib/modules ] || docker_arguments+=(--volume /lib/modules:/lib/modules:ro)
 
 container=$(docker create --name "$NAME" --publish "127.0.0.1:$API_PORT:$API_PORT" --env KYBERN_DEV_ISOLATED \
-  --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE \
-  --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
-  "${docker_arguments[@]}" -- "$IMAGE" dev run "${arguments[@]}" --name dev --api-port "$API_PORT")
+  --privileged "${docker_arguments[@]}" -- "$IMAGE" dev run "${arguments[@]}" --name dev --api-port "$API_PORT")
 kubeconfig=$(mktemp "$RUNNER_TEMP/kubeconfig.XXXXXX")
 if ! { docker start "$container" && docker exec "$container" kybern dev kubeconfig --print >"$kubeconfig"; }; then
   docker logs "$container" || true
