@@ -17,8 +17,8 @@ bootstrap() {
 }
 
 bootstrap_native() {
-  bootstrap --variant=apt --include='apparmor criu crun nfs-kernel-server tcpdump' --dpkgopt=force-unsafe-io \
-    --dpkgopt='path-exclude=/usr/share/locale/*'
+  bootstrap --variant=apt --include='apparmor criu crun libpam-systemd nfs-kernel-server skopeo sudo tcpdump' \
+    --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*'
   rm "$tree/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
   # These profiles are for desktop programs, and take long to compile.
   find "$tree/etc/apparmor.d" -maxdepth 1 -type f ! -name runc ! -name crun -delete

@@ -53,7 +53,7 @@ kubectl wait --for condition=Ready --timeout 120s pod/web
 eventually prints original in_pod 'cat /data/file && echo copy >/data/file'
 eventually prints web curl --header 'Host: web.localhost' http://127.0.0.1:8081/
 eventually prints web fetch web web:8080
-kubectl get endpointslices,nodes --output wide | fails grep -F 10.89.0.
+kubectl get endpointslices,nodes --output wide | fails grep -F 10.89.128.
 "$KYBERN" dev delete --name labd
 
 say "starting the original after the loss of its processes, network and /run"
@@ -63,9 +63,9 @@ kill -KILL "$(pgrep --full 'dev daemon --name labc')"
 ip link delete kyb-labc
 ip netns delete kybern-labc-net
 rm -r /run/kybern/labc
-ip route add 10.89.0.0/24 dev outside
+ip route add 10.89.128.0/24 dev outside
 prints 'overlaps the route' fails create labc
-ip route delete 10.89.0.0/24
+ip route delete 10.89.128.0/24
 create labc
 eventually prints original in_pod 'cat /data/file'
 "$KYBERN" dev delete --name labc

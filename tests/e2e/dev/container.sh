@@ -31,6 +31,8 @@ KUBECONFIG=$(sed -n 's/^KUBECONFIG=//p' "$scratch/env")
 export KUBECONFIG
 run_pod web registry.test/web:1
 eventually prints hello fetch web web.test
+run_pod locked registry.test/web:1 --override-type strategic \
+  --overrides '{"spec": {"containers": [{"name": "locked", "securityContext": {"capabilities": {"add": ["IPC_LOCK"]}}}]}}'
 kubectl expose pod web --type LoadBalancer --port 80 --target-port 8080
 eventually prints web curl http://127.0.0.1:8080/
 
@@ -57,6 +59,10 @@ kubectl exec web -- touch /tmp/first-container
 
 say "a cluster with the same name runs beside Docker, and leaves the container alone"
 (create labe --servers 1 --nodes 1 --isolated=false && run_pod web registry.test/web:1)
+docker load --input "$(deploy/web-image.sh)"
+docker tag kybern.local/web:1 localhost:5001/pushed:1
+docker push localhost:5001/pushed:1
+KUBECONFIG=/var/lib/kybern/dev/labe/kubeconfig run_pod pushed localhost:5001/pushed:1
 "$KYBERN" dev delete --name labe
 kubectl exec web -- test -e /tmp/first-container
 docker stop --time 60 kybern

@@ -36,6 +36,7 @@ machine_state() {
   grep . /proc/sys/net/ipv4/conf/*/forwarding
   ip route
   ls /run/netns
+  find /var/lib/cni /run/containerd ! -type d 2>/dev/null || true
   find /run /var/lib/kybern -mindepth 2 -maxdepth 2 -path '*/kybern/*' ! -name image-cache
   grep -sE 'kybern|containerd|pause' /proc/[0-9]*/comm || true
 }
@@ -54,7 +55,8 @@ delete_clusters() {
 
 create_machine() {
   chmod 755 "$scratch"
-  mkdir -p "$scratch"/{data,etc,overlay} /var/lib/kybern
+  mkdir -p "$scratch"/{data,etc,overlay} /var/lib/{cni,kybern}
+  mount -t tmpfs tmpfs /var/lib/cni
   mount -t tmpfs tmpfs /run
   mount --bind "$scratch/data" /var/lib/kybern
   mount -t overlay overlay -o "lowerdir=/etc,upperdir=$scratch/etc,workdir=$scratch/overlay" /etc
@@ -77,17 +79,25 @@ add_neighbor() {
   ip -n "$1" link set eth0 up
 }
 
-# Prints the descriptor of a blob after uploading it: FILE MEDIA-TYPE
+# Prints the descriptor of a blob after uploading it: REGISTRY-URL FILE MEDIA-TYPE
 push_blob() {
   local digest location
-  digest=sha256:$(sha256sum "$1" | cut -d ' ' -f 1)
-  location=$(curl -X POST --write-out '%header{location}' https://registry.test/v2/web/blobs/uploads/)
-  curl --upload-file "$1" "$location&digest=$digest"
-  printf '{"mediaType":"application/vnd.oci.image.%s","digest":"%s","size":%d}' "$2" "$digest" "$(stat -c %s "$1")"
+  digest=sha256:$(sha256sum "$2" | cut -d ' ' -f 1)
+  location=$(curl -X POST --write-out '%header{location}' "$1/v2/web/blobs/uploads/")
+  curl --upload-file "$2" --url-query "digest=$digest" "$1${location#"$1"}"
+  printf '{"mediaType":"application/vnd.oci.image.%s","digest":"%s","size":%d}' "$3" "$digest" "$(stat -c %s "$2")"
+}
+
+# Pushes the test image as web:1: REGISTRY-URL
+push_image() {
+  local config layer type=application/vnd.oci.image.manifest.v1+json
+  config=$(push_blob "$1" "$scratch"/image/*.json config.v1+json)
+  layer=$(push_blob "$1" "$scratch"/image/*.tar layer.v1.tar)
+  curl -X PUT --header "Content-Type: $type" "$1/v2/web/manifests/1" \
+    --data "{\"schemaVersion\":2,\"mediaType\":\"$type\",\"config\":$config,\"layers\":[$layer]}"
 }
 
 start_outside_servers() {
-  local config layer type=application/vnd.oci.image.manifest.v1+json
   mkdir "$scratch"/{image,www}
   echo hello >"$scratch/www/index.html"
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry -keyout "$scratch/key.pem" \
@@ -102,9 +112,7 @@ YAML
   outside busybox httpd -h "$scratch/www"
   tar -C "$scratch/image" -xf "$(deploy/web-image.sh)" --exclude manifest.json
   eventually curl https://registry.test/v2/
-  config=$(push_blob "$scratch"/image/*.json config.v1+json) layer=$(push_blob "$scratch"/image/*.tar layer.v1.tar)
-  curl -X PUT --header "Content-Type: $type" https://registry.test/v2/web/manifests/1 \
-    --data "{\"schemaVersion\":2,\"mediaType\":\"$type\",\"config\":$config,\"layers\":[$layer]}"
+  push_image https://registry.test
 }
 
 create_machine

@@ -26,13 +26,13 @@ eventually machine_is_unchanged
 say "a cluster avoids used ports and networks, and is deleted when its owner is killed"
 busybox httpd -p 6443
 ip route delete default
-ip route add 10.89.0.0/23 dev lan
+ip route add 10.89.128.0/23 dev lan
 sleep 600 &
 prints 'no default route' create laba "${small[@]}" --delete-with $! --merge-kubeconfig
-prints 10.89.2.21 kubectl get nodes --output wide
+prints 10.89.130.21 kubectl get nodes --output wide
 prints 127.0.0.1:6444 kubectl config view
 kill -KILL $!
-ip route delete 10.89.0.0/23
+ip route delete 10.89.128.0/23
 ip route add default via 198.51.100.1
 eventually machine_is_unchanged
 fails grep kybern ~/.kube/config
@@ -43,7 +43,7 @@ fails grep -E 'agent-token|private-registry' /var/lib/kybern/dev/laba/*/kybern.l
 run_pod web registry.test/web:1
 kubectl exec web -- ping -c 1 web.test
 fails ping_from_lan 203.0.113.1
-fails ping_from_lan 10.89.0.21
+fails ping_from_lan 10.89.128.21
 
 say "DNS follows the machine to a resolver on its loopback interface"
 python3 tests/e2e/dev/servers.py dns 127.0.0.53 registry.test web.test vpn.test &

@@ -1,6 +1,7 @@
 //! Tests of `kybern envtest`, and of what controller-runtime's envtest expects from `kube-apiserver` and `etcd`.
 
 mod harness;
+mod kubeconfigs;
 
 use harness::{Client, Environment, PROGRAM, Process, assert_fails, command, directory, unused_address, wait_until};
 use kybern_client::kubeconfig::Kubeconfig;

@@ -1,0 +1,34 @@
+# shellcheck shell=bash
+# A user with sudo follows docs/cluster/dev-clusters.md on a fresh machine, logs out, and deletes the cluster.
+. "$(dirname "$0")/../cluster.sh"
+
+# Runs a command in a unit whose remaining processes are killed when it ends, as at a desktop's logout: COMMAND
+as_user() { on 2 systemd-run --quiet --wait --pipe --uid ann --property UMask=077 sh -e <<<"$1"; }
+
+discard_guest() {
+  cut_power 2
+  rm -f "${state:?}/2/disk.qcow2"
+}
+
+if is_running 2; then remove_second_guest; fi
+trap discard_guest EXIT
+install_package 2
+on 2 'useradd --create-home ann; echo "ann ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/ann'
+on 2 install /dev/stdin /usr/local/bin/kubectl <"$(command -v "${KUBECTL:?}")"
+on 2 install /dev/stdin /tmp/app.tar <"$state/test-image.tar"
+
+as_user 'sudo kybern dev create --merge-kubeconfig --servers 1 --nodes 1 --isolated'
+wait_for as_user 'kybern status'
+as_user 'sudo kybern status; kybern kubectl get nodes'
+expect '*node-1*pid*' as_user 'sudo kybern dev list'
+expect_failure 'with sudo' as_user 'kybern dev list'
+
+as_user 'skopeo copy --dest-tls-verify=false docker-archive:/tmp/app.tar docker://localhost:5001/app:1'
+not_root='{"spec": {"securityContext": {"runAsUser": 1000}}}'
+as_user "kubectl run app --image localhost:5001/app:1 --overrides '$not_root' -- sleep 3600"
+wait_for expect '*localhost*' as_user 'kubectl exec app -- cat /etc/hosts'
+expect 1048576 as_user 'kubectl exec app -- sh -c "ulimit -Hn"'
+
+as_user 'sudo kybern dev delete'
+expect '' as_user 'kubectl config get-contexts --output name'
+expect '' on 2 'find /run /sys/fs/cgroup /var/lib/cni -maxdepth 3 -name "*kybern*"'
