@@ -219,7 +219,7 @@ async fn a_server_with_an_unknown_certificate_is_reported_as_unreachable() {
     let response = fixture.send("GET /api", &[("authorization", authorization.as_str())], "").await;
     assert_eq!(response.status(), 503);
     let status = json_body(response).await;
-    assert!(status["message"].as_str().unwrap().starts_with("cannot reach the server 127.0.0.1:"), "{status}");
+    assert!(status["message"].as_str().unwrap().starts_with("cannot reach the server https://127.0.0.1:"), "{status}");
 }
 
 #[tokio::test]

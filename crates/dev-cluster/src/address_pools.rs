@@ -51,7 +51,7 @@ fn move_all(value: &mut Value, from: u8, to: u8) {
     match value {
         Value::String(text) => *text = text.split_inclusive(is_separator).map(move_word).collect(),
         Value::Array(items) => items.iter_mut().for_each(|item| move_all(item, from, to)),
-        Value::Object(fields) => fields.iter_mut().for_each(|(_, field)| move_all(field, from, to)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| move_all(field, from, to)),
         _ => {}
     }
 }

@@ -12,6 +12,8 @@ KYBERN=${KYBERN:-${program_dir:?}/kybern} KUBECTL=$(kubectl_path)
 DOCKER_REGISTRY=${DOCKER_REGISTRY:-$KYBERN_CACHE/docker-registry/usr/bin/docker-registry}
 if [ "${1:-}" != --in-lab ]; then
   [ -x "$DOCKER_REGISTRY" ] || die "docker-registry is missing; tests/e2e/run.sh installs it"
+  # The lab has no access to Debian.
+  deploy/web-image.sh >/dev/null
   # This is not in /tmp, which may not support containerd's overlays.
   scratch=$(mktemp -d /var/tmp/kybern-lab.XXXXXX)
   trap 'rm -rf --one-file-system "$scratch"' EXIT

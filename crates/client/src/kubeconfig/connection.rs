@@ -56,6 +56,12 @@ impl Kubeconfig {
     /// If an entry is missing, the keys are invalid, or the settings contradict each other.
     pub fn webhook_client(&self) -> Result<(String, Fetcher), Error> {
         let (cluster, user) = self.current_entries()?;
+        let unsupported = [&cluster.proxy_url, &cluster.tls_server_name, &user.impersonate, &user.username];
+        if user.exec.is_some() || unsupported.into_iter().any(|field| given(field).is_some()) {
+            tracing::warn!(
+                "exec, as, username, proxy-url and tls-server-name have no effect in a webhook's kubeconfig"
+            );
+        }
         let url = cluster.server.clone();
         if url.starts_with("http://") {
             if user != User::default() {
