@@ -4,6 +4,7 @@ use crate::listeners::PortProtocol;
 use crate::model::{Cluster, Gateway, Problem};
 use crate::objects::Parsed;
 use crate::spec;
+use ipnet::IpNet;
 use kybern_api::endpoints::Port;
 use kybern_api::ingress::gateway::{SERVICE_LABEL, is_gateway_service};
 use kybern_api::load_balancer::ANNOUNCED_CONDITION;
@@ -19,11 +20,13 @@ use std::net::IpAddr;
 /// The length to which a Gateway's name is cut, so that the Service's name is a DNS label.
 const MAX_NAME_PART: usize = 40;
 const MAX_LABEL_LENGTH: usize = 63;
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// The fields of a Service that Gateways and routes depend on.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct ServiceInfo {
+    metadata: ServiceMetadata,
     spec: ServiceSpec,
     status: Value,
     #[serde(skip)]
@@ -36,6 +39,18 @@ struct ServiceSpec {
     r#type: String,
     external_name: String,
     ports: Box<[Port]>,
+    load_balancer_source_ranges: Option<Box<[String]>>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+struct ServiceMetadata {
+    annotations: Option<ServiceAnnotations>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+struct ServiceAnnotations {
+    #[serde(rename = "service.beta.kubernetes.io/load-balancer-source-ranges")]
+    source_ranges: Option<String>,
 }
 
 impl ServiceInfo {
@@ -132,6 +147,17 @@ impl Gateway<'_> {
     /// Returns true if the Gateway's Service has an address from a pool.
     pub fn has_pool_address(&self, cluster: &mut dyn Cluster) -> bool {
         cluster.service(&name(&self.object.header.name)).is_some_and(|service| service.has_pool_address())
+    }
+
+    /// Returns the peers that may connect to the Gateway, or None if all may. A malformed range allows nobody.
+    pub fn source_ranges(&self, cluster: &mut dyn Cluster) -> Option<Vec<IpNet>> {
+        let service = cluster.service(&name(&self.object.header.name)).unwrap_or_default();
+        let field = service.spec.load_balancer_source_ranges.as_ref().map(|ranges| ranges.join(","));
+        // The Gateway's annotation counts even if the Service does not have it yet, or has refused it.
+        let of_gateway = self.object.spec.infrastructure.annotations.get(SOURCE_RANGES_ANNOTATION);
+        let of_service = service.metadata.annotations.as_ref().and_then(|all| all.source_ranges.as_ref());
+        let text = field.iter().chain(of_gateway).chain(of_service).find(|text| !text.trim().is_empty())?;
+        Some(text.split(',').filter_map(|range| range.trim().parse().ok()).collect())
     }
 
     /// Returns the addresses from the Gateway's Service.
