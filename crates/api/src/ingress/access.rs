@@ -6,6 +6,21 @@ use ipnet::IpNet;
 use smol_str::SmolStr;
 use std::net::IpAddr;
 
+/// The host of an [`AuthUrl`] that stands for the requested host.
+const OWN_HOST: &str = "$host";
+/// The headers that an authentication service always gets, each with the nginx values that describe it.
+const AUTH_HEADERS: [(&str, &[&str]); 9] = [
+    ("X-Forwarded-For", &["$remote_addr"]),
+    ("X-Forwarded-Host", &["$http_host", "$best_http_host", "$host"]),
+    ("X-Forwarded-Method", &["$request_method"]),
+    ("X-Forwarded-Proto", &["$scheme"]),
+    ("X-Forwarded-URI", &["$request_uri"]),
+    ("X-Original-Method", &["$request_method"]),
+    ("X-Original-URI", &["$request_uri"]),
+    ("X-Original-URL", &["$scheme://$http_host$request_uri"]),
+    ("X-Real-IP", &["$remote_addr"]),
+];
+
 /// The access rules of an Ingress, a Gateway or a route.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessRules {
@@ -66,6 +81,9 @@ impl AccessRules {
             "auth-method" => self.auth_method = Some(values::one_of(value, &["GET", "HEAD", "POST"])?.into()),
             "auth-signin" => self.auth_signin = Some(Template::url(value)?),
             "auth-signin-redirect-param" => self.auth_signin_parameter = Some(values::token(value)?),
+            "auth-snippet" => return Ok(value.split(';').all(is_implied_directive)),
+            "auth-always-set-cookie" if values::boolean(value)? => {}
+            "auth-always-set-cookie" => return Err("the service's cookies always go to the client".into()),
             "auth-response-headers" => {
                 // Each repetition of a name would copy the service's header once more.
                 self.auth_response_headers = values::list(&value.to_ascii_lowercase(), values::token)?;
@@ -92,17 +110,28 @@ impl AccessRules {
     }
 }
 
+/// Returns true if a directive of an `auth-snippet` only asks for something that the proxy does anyway.
+fn is_implied_directive(directive: &str) -> bool {
+    match Vec::from_iter(directive.split_whitespace().map(|word| word.trim_matches('"')))[..] {
+        [] => true,
+        ["proxy_set_header", name, value] => {
+            AUTH_HEADERS.iter().any(|(own, values)| own.eq_ignore_ascii_case(name) && values.contains(&value))
+        }
+        _ => false,
+    }
+}
+
 /// Returns true if one of the ranges contains the address.
 pub fn ranges_contain(ranges: &[IpNet], address: IpAddr) -> bool {
     ranges.iter().any(|range| range.contains(&address))
 }
 
-/// The URL of an authentication service. A request cannot influence its host or its path.
+/// The URL of an authentication service. A request cannot make the proxy connect elsewhere, or change the path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthUrl {
     /// True for HTTPS.
     pub tls: bool,
-    /// A DNS name in lower case, or an IPv4 address.
+    /// A DNS name in lower case, an IPv4 address, or `$host`.
     pub host: SmolStr,
     /// The port.
     pub port: u16,
@@ -114,15 +143,26 @@ impl AuthUrl {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (tls, rest) = match text.split_once("://") {
             Some((scheme @ ("http" | "https"), rest)) => (scheme == "https", rest),
+            Some(("$scheme", rest)) if rest.starts_with('$') => (true, rest),
             _ => return Err("must begin with http:// or https://".into()),
         };
         let (authority, path) = rest.find('/').map_or((rest, "/"), |index| rest.split_at(index));
-        if rest.split('?').next().is_some_and(|start| start.contains('$')) {
-            return Err("may have variables only in its query; name a Service as NAME.NAMESPACE.svc".into());
+        let is_own_host = matches!(authority, OWN_HOST | "$http_host" | "$best_http_host");
+        let fixed_part = if is_own_host { path } else { rest };
+        if fixed_part.split('?').next().is_some_and(|start| start.contains('$')) {
+            return Err("may have variables only in its query, or $host as its whole host".into());
+        }
+        if is_own_host {
+            return Ok(Self { tls, host: OWN_HOST.into(), port: 0, path: Template::parse(path)? });
         }
         let (host, port) = authority.split_once(':').unwrap_or((authority, if tls { "443" } else { "80" }));
         let port = port.parse().map_err(|_| "must have a valid port")?;
         Ok(Self { tls, host: values::host(host)?, port, path: Template::parse(path)? })
+    }
+
+    /// Returns true if the service is a path of the requested host. The proxy then finds it in its own routes.
+    pub fn is_on_requested_host(&self) -> bool {
+        self.host == OWN_HOST
     }
 
     /// Returns the namespace and the Service, if the host is `NAME.NAMESPACE.svc` or `NAME.NAMESPACE.svc.cluster.local`.

@@ -5,12 +5,16 @@ mod access;
 pub mod acme;
 pub mod gateway;
 mod hosts;
+mod limits;
+mod object_cache;
 mod ownership;
 mod passwords;
 mod path_regex;
+mod path_syntax;
 mod policy;
 mod restrictions;
 mod settings;
+mod sharing;
 mod tls_quota;
 mod traffic;
 mod values;
@@ -18,14 +22,18 @@ mod view;
 
 pub use access::{AccessRules, AuthUrl, ranges_contain};
 pub use hosts::{HOSTS_CONFIG_MAP, HostClaim, HostOwner, HostOwners, HostRecord, wildcard_for};
+pub use limits::{IngressNames, MAX_HOSTS_PER_NAMESPACE, MAX_SECRETS_PER_NAMESPACE};
+pub use object_cache::ObjectCache;
 pub use ownership::{AcceptedRules, RuleOwnership, compare_age};
 pub use passwords::{HashScheme, PasswordFile};
 pub use path_regex::{MAX_REGEXES_PER_NAMESPACE, PathRegex, RegexQuota, literal_start};
+pub use path_syntax::RegexHosts;
 pub use policy::{POLICY_CONFIG_MAP, ProxyPolicy};
 pub use settings::{AnnotationProblem, NGINX_PREFIX, ProblemKind, Protocol, Settings};
+pub use sharing::{SharedPath, is_below};
 pub use tls_quota::{MAX_PROXY_TLS_PER_NAMESPACE, ProxyTlsQuota};
 pub use traffic::{Canary, Cors, ProxyTls, Redirects, SessionCookie};
-pub use values::Template;
+pub use values::{Template, split_variable};
 pub use view::{Backend, Ingress, Path, PathType, Port, Rule, Tls};
 
 use crate::meta::selector::Selector;
@@ -44,6 +52,8 @@ pub const SERVICE_ACCOUNT: &str = "ingress";
 pub const NAMESPACE: &str = "kube-system";
 /// Node label that, when set to `false`, stops the node from serving Ingresses.
 pub const NODE_LABEL: &str = "kybern.io/ingress";
+/// Service label that, when set to `true`, lets Ingresses be served on the Service's address from a pool.
+pub const SERVE_INGRESSES_LABEL: &str = "kybern.io/serve-ingresses";
 /// Node annotation in which an agent publishes its proxy's ports, as `HTTP,HTTPS`. Load balancers cannot use them.
 pub const PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 /// IngressClass annotation with a label selector for the nodes that serve the class. By default, all nodes serve it.

@@ -1,10 +1,10 @@
 //! Decides which rules of an Ingress take effect.
 //!
-//! Only the namespace that [owns a host](HostOwners) can add paths to it. Within that namespace, the paths of several
-//! Ingresses are merged. Rules without a host are open to all namespaces. If the same path occurs twice, the older
-//! Ingress wins.
+//! Only the namespace that [owns a host](HostOwners) can add paths to it, unless it [shares](super::SharedPath) some.
+//! The paths of several Ingresses are merged. Rules without a host are open to all namespaces. If the same path occurs
+//! twice, the older Ingress wins.
 
-use super::{HostOwners, Ingress, Path, PathType, wildcard_for};
+use super::{HostOwners, Ingress, Path, PathType, Rule, is_below, wildcard_for};
 use smol_str::SmolStr;
 use std::cmp::Ordering;
 use std::collections::hash_map::Entry;
@@ -14,6 +14,8 @@ use std::collections::{HashMap, HashSet};
 #[derive(Debug)]
 pub struct RuleOwnership<'a> {
     hosts: &'a HostOwners,
+    /// The shared prefixes, by host and by the namespace that may use them.
+    shared: HashMap<(&'a str, &'a str), Vec<&'a str>>,
     paths: HashMap<(&'a str, PathType, &'a str), &'a Ingress>,
     default_backend: Option<&'a Ingress>,
 }
@@ -23,6 +25,8 @@ pub struct RuleOwnership<'a> {
 pub struct AcceptedRules<'a> {
     /// The hosts that the Ingress's namespace owns, each with this Ingress's accepted paths for that host.
     pub rules: Vec<(&'a SmolStr, Vec<&'a Path>)>,
+    /// The paths on other namespaces' hosts, each with its host and the shared prefix to which it is confined.
+    pub guest_paths: Vec<(&'a SmolStr, &'a Path, &'a str)>,
     /// The TLS hosts, each with the name of its Secret. They are owned by the Ingress's namespace, or are wildcards,
     /// whose certificates each namespace may use for its own hosts.
     pub certificates: Vec<(&'a SmolStr, &'a SmolStr)>,
@@ -38,9 +42,18 @@ pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
 }
 
 impl<'a> RuleOwnership<'a> {
-    /// Creates a state in which no path is taken.
-    pub fn new(hosts: &'a HostOwners) -> Self {
-        Self { hosts, paths: HashMap::new(), default_backend: None }
+    /// Creates a state in which no path is taken, and reads the paths that `ingresses` share.
+    pub fn new(hosts: &'a HostOwners, ingresses: &[&'a Ingress]) -> Self {
+        let mut shared = HashMap::<_, Vec<&str>>::new();
+        for &ingress in ingresses.iter().filter(|ingress| !ingress.settings.shared_paths.is_empty()) {
+            let named: HashSet<&str> = ingress.rules.iter().map(|rule| rule.host.as_str()).collect();
+            for host in named.into_iter().filter(|host| hosts.check(host, &ingress.namespace).is_ok()) {
+                for path in &ingress.settings.shared_paths {
+                    shared.entry((host, path.namespace.as_str())).or_default().push(&path.prefix);
+                }
+            }
+        }
+        Self { hosts, shared, paths: HashMap::new(), default_backend: None }
     }
 
     /// Assigns an Ingress's paths to it, except those that are already taken.
@@ -51,7 +64,7 @@ impl<'a> RuleOwnership<'a> {
             if !host.is_empty()
                 && let Err(conflict) = self.hosts.check(host, &ingress.namespace)
             {
-                conflicts.push(conflict);
+                self.assign_as_guest(ingress, rule, conflict, &mut accepted);
                 continue;
             }
             if let Some((other, owner)) =
@@ -67,6 +80,8 @@ impl<'a> RuleOwnership<'a> {
                 rule.paths.iter().filter(|path| is_canary || self.claim_path(host, path, ingress, conflicts)).collect();
             accepted.rules.push((host, paths));
         }
+        let aliases = ingress.settings.aliases.iter();
+        accepted.conflicts.extend(aliases.filter_map(|alias| self.hosts.check(alias, &ingress.namespace).err()));
         self.assign_certificates(ingress, &mut accepted);
         if ingress.default_backend.is_some() && ingress.rules.is_empty() && !ingress.settings.canary.enabled {
             match self.default_backend {
@@ -84,11 +99,39 @@ impl<'a> RuleOwnership<'a> {
         accepted
     }
 
+    /// Assigns the paths of a rule for another namespace's host. `conflict` names its owner.
+    fn assign_as_guest(
+        &mut self,
+        ingress: &'a Ingress,
+        rule: &'a Rule,
+        conflict: String,
+        accepted: &mut AcceptedRules<'a>,
+    ) {
+        let key = (rule.host.as_str(), ingress.namespace.as_str());
+        if !self.shared.contains_key(&key) {
+            return accepted.conflicts.push(conflict);
+        }
+        for path in &rule.paths {
+            // An expression such as `/app(/|$)(.*)` may continue with a group.
+            let start = path.path.split('(').next().unwrap_or_default().as_bytes();
+            let Some(prefix) = self.shared[&key].iter().copied().find(|prefix| is_below(start, prefix.as_bytes()))
+            else {
+                accepted.conflicts.push(format!("{conflict}, and does not share the path {:?}", path.path));
+                continue;
+            };
+            if ingress.settings.canary.enabled || self.claim_path(&rule.host, path, ingress, &mut accepted.conflicts) {
+                accepted.guest_paths.push((&rule.host, path, prefix));
+            }
+        }
+    }
+
     fn assign_certificates(&self, ingress: &'a Ingress, accepted: &mut AcceptedRules<'a>) {
         let used_wildcards: HashSet<String> =
             accepted.rules.iter().filter_map(|(host, _)| wildcard_for(host)).collect();
         for (host, secret) in ingress.certificates().filter(|(_, secret)| !secret.is_empty()) {
             match self.hosts.check(host, &ingress.namespace) {
+                // A guest is served with the owner's certificate.
+                Err(_) if self.shared.contains_key(&(host.as_str(), ingress.namespace.as_str())) => {}
                 Err(conflict) if !used_wildcards.contains(host.as_str()) => accepted.conflicts.push(conflict),
                 _ => accepted.certificates.push((host, secret)),
             }
@@ -124,7 +167,6 @@ impl<'a> RuleOwnership<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ingress::Rule;
 
     #[test]
     fn path_repeated_in_one_ingress_is_reported_as_a_duplicate() {
@@ -132,7 +174,7 @@ mod tests {
         let rule = Rule { host: SmolStr::default(), paths: vec![path.clone(), path] };
         let ingress = Ingress { rules: vec![rule], ..Ingress::default() };
         let hosts = HostOwners::default();
-        let accepted = RuleOwnership::new(&hosts).assign(&ingress);
+        let accepted = RuleOwnership::new(&hosts, &[]).assign(&ingress);
         assert_eq!(accepted.rules[0].1.len(), 1);
         assert_eq!(accepted.conflicts, ["path \"/x\" is listed more than once; only the first entry is used"]);
     }

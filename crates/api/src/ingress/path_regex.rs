@@ -5,7 +5,7 @@
 //! the faster engines keep tables of up to megabytes for each expression and thread.
 
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
-use regex_automata::nfa::thompson::{self, BuildError};
+use regex_automata::nfa::thompson::{self, BuildError, State};
 use regex_automata::util::syntax;
 use regex_automata::{Anchored, Input};
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ impl PathRegex {
         if flag_lists.any(|mut flags| flags.any(|flag| matches!(flag, 'u' | 'x'))) {
             return Err("the flags u and x are not supported".into());
         }
-        let syntax = syntax::Config::new().case_insensitive(true).unicode(false).utf8(false);
+        let syntax = syntax::Config::new().case_insensitive(true).dot_matches_new_line(true).unicode(false).utf8(false);
         let limits = thompson::Config::new().utf8(false).nfa_size_limit(Some(MAX_COMPILED_SIZE));
         let vm = PikeVM::builder().syntax(syntax).thompson(limits).build(pattern).map_err(|e| describe(&e))?;
         if vm.get_nfa().group_info().all_group_len() > MAX_GROUPS + 1 {
@@ -57,17 +57,31 @@ impl PathRegex {
     }
 
     /// Returns an upper bound for the number of steps that a search in `path` takes.
-    pub fn cost(&self, path: &str) -> usize {
-        self.0.get_nfa().states().len().saturating_mul(path.len())
+    pub fn cost(&self, path: &[u8]) -> usize {
+        let nfa = self.0.get_nfa();
+        let (mut next, mut position) = (Some(nfa.start_anchored()), 0);
+        // Most searches fail before the first alternative or repetition, with one step for each byte.
+        while let Some(state) = next {
+            let byte = path.get(position).copied();
+            (next, position) = match nfa.state(state) {
+                State::Capture { next, .. } | State::Look { next, .. } => (Some(*next), position),
+                State::ByteRange { trans } => {
+                    (byte.filter(|byte| trans.matches_byte(*byte)).map(|_| trans.next), position + 1)
+                }
+                State::Sparse(ranges) => (byte.and_then(|byte| ranges.matches_byte(byte)), position + 1),
+                _ => return nfa.states().len().saturating_mul(path.len() - position + 1),
+            };
+        }
+        nfa.states().len()
     }
 
     /// Returns true if the expression matches the start of `path`.
-    pub fn is_match(&self, path: &str) -> bool {
+    pub fn is_match(&self, path: &[u8]) -> bool {
         self.with_cache(|cache| self.0.is_match(cache, Input::new(path).anchored(Anchored::Yes)))
     }
 
     /// Returns the text of the groups 0 to 9. A group that did not match is empty.
-    pub fn captures<'p>(&self, path: &'p str) -> [&'p [u8]; 10] {
+    pub fn captures<'p>(&self, path: &'p [u8]) -> [&'p [u8]; 10] {
         let mut slots = [None; 20];
         // A search panics if it is given more slots than the expression has.
         let count = slots.len().min(self.0.get_nfa().group_info().slot_len());
@@ -75,7 +89,7 @@ impl PathRegex {
             self.0.search_slots(cache, &Input::new(path).anchored(Anchored::Yes), &mut slots[..count])
         });
         std::array::from_fn(|group| match (found, slots[2 * group], slots[2 * group + 1]) {
-            (Some(_), Some(start), Some(end)) => path.as_bytes().get(start.get()..end.get()).unwrap_or_default(),
+            (Some(_), Some(start), Some(end)) => path.get(start.get()..end.get()).unwrap_or_default(),
             _ => &[],
         })
     }
@@ -168,19 +182,26 @@ mod tests {
             ("/a|/b/([^/]{1,63})", "/b/c"),
         ] {
             let regex = PathRegex::compile(pattern).unwrap();
-            assert!(regex.is_match(path) && !regex.is_match(&format!("/x{path}")), "{pattern}");
+            assert!(regex.is_match(path.as_bytes()) && !regex.is_match(format!("/x{path}").as_bytes()), "{pattern}");
             assert!(regex.0.get_nfa().memory_usage() < 8 << 10, "{pattern}");
         }
     }
 
     #[test]
     fn expressions_with_any_number_of_groups_share_the_search_memory() {
-        let path = "a".repeat(MAX_GROUPS);
+        let path = b"a".repeat(MAX_GROUPS);
         for groups in [0, MAX_GROUPS, 1, 9, 10] {
             let regex = PathRegex::compile(&"(a)".repeat(groups)).unwrap();
             assert!(regex.is_match(&path));
             assert_eq!(regex.captures(&path)[1..].concat().len(), groups.min(9));
         }
+    }
+
+    #[test]
+    fn only_a_path_that_gets_past_the_literal_start_is_expensive() {
+        let path = [b"/API/".as_slice(), &[b'a'; 5000]].concat();
+        let cost = |pattern: &str| PathRegex::compile(pattern).unwrap().cost(&path);
+        assert!(cost("/app/(.*)") < 100 && cost("/api/(.*)") > 5000 && cost("/x|/api/(.*)") > 5000);
     }
 
     #[test]

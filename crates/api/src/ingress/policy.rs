@@ -9,6 +9,17 @@ use smol_str::SmolStr;
 /// Namespace and name of the ConfigMap that holds the [`ProxyPolicy`].
 pub const POLICY_CONFIG_MAP: (&str, &str) = ("kube-system", "kybern-ingress");
 
+/// The default of ingress-nginx, in seconds.
+const DEFAULT_HSTS_MAX_AGE: u32 = 31_536_000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Hsts {
+    is_enabled: bool,
+    max_age: Option<u32>,
+    omits_subdomains: bool,
+    preload: bool,
+}
+
 /// The peers that the proxy trusts, and the destinations that tenants may name. By default there are none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProxyPolicy {
@@ -18,6 +29,11 @@ pub struct ProxyPolicy {
     pub client_address_header: Option<String>,
     /// The peers whose connections begin with a PROXY protocol header.
     pub proxy_protocol_sources: Vec<IpNet>,
+    /// Namespace and name of the Secret for hosts that have no certificate of their own.
+    pub default_certificate: Option<(SmolStr, SmolStr)>,
+    /// True if the backends of Ingresses get request headers with `_` in their names.
+    pub allows_underscores: bool,
+    hsts: Hsts,
     auth_urls: Vec<AuthUrl>,
     external_names: Vec<SmolStr>,
     /// A message for each key that is ignored.
@@ -43,9 +59,26 @@ impl ProxyPolicy {
             "proxy-protocol-sources" => self.proxy_protocol_sources = values::ranges(value)?,
             "allowed-auth-urls" => self.auth_urls = values::list(value, AuthUrl::parse)?,
             "allowed-external-names" => self.external_names = values::list(value, values::host)?,
+            "default-ssl-certificate" => {
+                let (namespace, name) = value.split_once('/').ok_or("must name a Secret as NAMESPACE/NAME")?;
+                self.default_certificate = Some((values::token(namespace)?.into(), values::token(name)?.into()));
+            }
+            "enable-underscores-in-headers" => self.allows_underscores = values::boolean(value)?,
+            "hsts" => self.hsts.is_enabled = values::boolean(value)?,
+            "hsts-max-age" => self.hsts.max_age = Some(values::number(value, 0..=u32::MAX)?),
+            "hsts-include-subdomains" => self.hsts.omits_subdomains = !values::boolean(value)?,
+            "hsts-preload" => self.hsts.preload = values::boolean(value)?,
             _ => return Err("is not a setting of the proxy".into()),
         }
         Ok(())
+    }
+
+    /// Returns the value of `Strict-Transport-Security`, if responses over HTTPS get that header.
+    pub fn hsts_header(&self) -> Option<String> {
+        let max_age = self.hsts.max_age.unwrap_or(DEFAULT_HSTS_MAX_AGE);
+        let subdomains = if self.hsts.omits_subdomains { "" } else { "; includeSubDomains" };
+        let preload = if self.hsts.preload { "; preload" } else { "" };
+        self.hsts.is_enabled.then(|| format!("max-age={max_age}{subdomains}{preload}"))
     }
 
     /// Checks that an object in `namespace` may use an authentication service. The query is not compared.
@@ -57,7 +90,8 @@ impl ProxyPolicy {
             let path = url.path.expand(|_| String::new());
             (url.tls, url.host.clone(), url.port, path.split('?').next().map(str::to_owned))
         };
-        if url.service().is_some_and(|(own, _)| own == namespace)
+        if url.is_on_requested_host()
+            || url.service().is_some_and(|(own, _)| own == namespace)
             || self.auth_urls.iter().any(|allowed| without_query(allowed) == without_query(url))
         {
             return Ok(());

@@ -2,21 +2,30 @@
 //! annotation, it denies the requests, because a protected site would otherwise become public.
 
 /// The nginx directives that cannot deny a request. A snippet with any other directive may restrict access.
-const HARMLESS_DIRECTIVES: [&str; 14] = [
+const HARMLESS_DIRECTIVES: [&str; 23] = [
     "add_header",
     "charset",
+    "chunked_transfer_encoding",
+    "client_body_buffer_size",
     "client_max_body_size",
     "expires",
     "gzip",
     "gzip_types",
     "more_clear_headers",
     "more_set_headers",
+    "proxy_buffer_size",
     "proxy_buffering",
+    "proxy_buffers",
     "proxy_cache_bypass",
+    "proxy_connect_timeout",
+    "proxy_hide_header",
     "proxy_http_version",
     "proxy_read_timeout",
+    "proxy_redirect",
+    "proxy_request_buffering",
     "proxy_send_timeout",
     "proxy_set_header",
+    "server_tokens",
 ];
 
 /// Returns true if an annotation may restrict access. `name` has no prefix.
@@ -26,8 +35,9 @@ pub(super) fn restricts_access(name: &str, value: &str) -> bool {
         _ if value.is_empty() => false,
         "proxy-ssl-secret" | "proxy-ssl-verify" => true,
         _ if name.starts_with("auth-cache-") || name.starts_with("auth-keepalive") => false,
+        "auth-always-set-cookie" => false,
         "auth-tls-verify-client" => value != "off",
-        "enable-modsecurity" | "enable-owasp-core-rules" => value != "false",
+        "enable-modsecurity" | "enable-owasp-core-rules" => super::values::boolean(value) != Ok(false),
         // Traefik's middlewares and TLS options are separate objects, which may require a login or a certificate.
         "router.middlewares" | "router.tls.options" => true,
         _ if name.starts_with("auth-") || name.ends_with("-source-range") => true,
@@ -94,6 +104,7 @@ mod tests {
             ("configuration-snippet", "add_header A it's; deny all; add_header B it's;", true),
             ("configuration-snippet", "expires 1h; # it's\ndeny all;", true),
             ("configuration-snippet", "# deny all;\nmore_set_headers \"CSP: a 'b'; c \\\" d; é\";\nexpires 1h;", false),
+            ("server-snippet", "server_tokens off; proxy_hide_header X-Powered-By;", false),
             ("force-ssl-redirect", "true", false),
         ] {
             assert_eq!(restricts_access(name, value), expected, "{name}: {value}");

@@ -3,8 +3,10 @@
 
 use super::restrictions::restricts_access;
 use super::values::{self, SetResult};
-use super::{AccessRules, Canary, Cors, ProxyTls, Redirects, SessionCookie, acme};
+use super::{AccessRules, Canary, Cors, ProxyTls, Redirects, SessionCookie, SharedPath, acme};
+use crate::meta::names;
 use crate::meta::quantity::Quantity;
+use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,15 +20,16 @@ const PREFIXES: [&str; 4] = [PREFIX, NGINX_PREFIX, "traefik.ingress.kubernetes.i
 const MANIFEST_ANNOTATION: &str = "kybern.io/manifest";
 const REWRITE_TARGET: &str = "rewrite-target";
 /// Annotations that ingress-nginx does not have. All others are also accepted with its prefix.
-const NOT_IN_NGINX: [&str; 4] = ["acme", "sticky-sessions", "share-wildcards", "proxy-timeout"];
+const NOT_IN_NGINX: [&str; 6] =
+    ["acme", "claim-hosts", "share-paths", "sticky-sessions", "share-wildcards", "proxy-timeout"];
 /// Default timeout for connecting to an endpoint. It is short because pods are on the cluster network.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time within which a backend must start its response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of characters of an invalid value that a message shows.
 const MAX_SHOWN_CHARS: usize = 64;
-/// Maximum configurable timeout.
-const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
+/// Longer timeouts are cut to this one.
+const MAX_TIMEOUT_SECONDS: u64 = 365 * 24 * 3600;
 
 /// The settings of an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +50,12 @@ pub struct Settings {
     /// True if other namespaces may claim hosts that the Ingress's wildcards match, and use the wildcards'
     /// certificates.
     pub shares_wildcards: bool,
+    /// The paths that other namespaces may serve on the hosts of the rules.
+    pub shared_paths: Vec<SharedPath>,
+    /// False if the Ingress never makes its namespace the owner of a host.
+    pub claims_hosts: bool,
+    /// Further names for the host of the first rule.
+    pub aliases: Vec<SmolStr>,
     /// True if all requests are denied, because an annotation restricts access and cannot be applied.
     pub denies_all: bool,
     /// Time within which a connection to an endpoint must be established.
@@ -143,6 +152,9 @@ impl Default for Settings {
             timeout: DEFAULT_TIMEOUT,
             protocol: None,
             shares_wildcards: false,
+            shared_paths: Vec::new(),
+            claims_hosts: true,
+            aliases: Vec::new(),
             denies_all: false,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             send_timeout: None,
@@ -192,6 +204,11 @@ impl Settings {
         Self::parse(annotations, kind, &mut |settings, name, value| {
             Ok(settings.access.set(name, value, namespace)? || acme::check_annotation(kind, name, value)?)
         })
+    }
+
+    /// Returns the rewrite target for a rule's path. As in ingress-nginx, a target that equals the path has no effect.
+    pub fn rewrite_for(&self, path: &str) -> Option<&str> {
+        self.rewrite_target.as_deref().filter(|target| *target != path)
     }
 
     /// Returns true if some requests may be denied.
@@ -274,12 +291,17 @@ impl Settings {
         match name {
             "proxy-body-size" => self.max_body_size = parse_size(value)?,
             "ssl-redirect" => self.ssl_redirect = values::boolean(value)?,
-            REWRITE_TARGET if value.starts_with('/') || value.starts_with('$') => {
+            REWRITE_TARGET if ["/", "$", "http://", "https://"].iter().any(|start| value.starts_with(start)) => {
                 self.rewrite_target = Some(value.to_owned())
             }
-            REWRITE_TARGET => return Err("must begin with / or a capture group reference such as $1".to_owned()),
+            REWRITE_TARGET => {
+                return Err("must be a URL, or begin with / or a capture group reference such as $1".to_owned());
+            }
             "sticky-sessions" => self.sticky_sessions = values::boolean(value)?,
             "share-wildcards" => self.shares_wildcards = values::boolean(value)?,
+            "share-paths" => self.shared_paths = SharedPath::parse_list(value)?,
+            "claim-hosts" => self.claims_hosts = values::boolean(value)?,
+            "server-alias" => self.aliases = values::list(value, parse_alias)?,
             "affinity" => self.sticky_sessions = values::one_of(value, &["cookie"]).map(|_| true)?,
             "use-regex" => self.use_regex = values::boolean(value)?,
             "ssl-passthrough" => self.ssl_passthrough = values::boolean(value)?,
@@ -312,10 +334,18 @@ fn parse_protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
+fn parse_alias(text: &str) -> Result<SmolStr, String> {
+    let host = values::host(text)?;
+    let is_name = names::subdomain(host.strip_prefix("*.").unwrap_or(&host)).is_empty();
+    // An address would take the requests of all rules without a host.
+    let is_valid = is_name && host.parse::<std::net::IpAddr>().is_err();
+    if is_valid { Ok(host) } else { Err("must be DNS names or wildcards, separated by commas".into()) }
+}
+
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     match text.strip_suffix('s').unwrap_or(text).parse() {
-        Ok(n @ 1..=MAX_TIMEOUT_SECONDS) => Ok(Duration::from_secs(n)),
-        _ => Err(format!("must be a number of seconds between 1 and {MAX_TIMEOUT_SECONDS}")),
+        Ok(seconds @ 1_u64..) => Ok(Duration::from_secs(seconds.min(MAX_TIMEOUT_SECONDS))),
+        _ => Err("must be a number of seconds greater than zero".to_owned()),
     }
 }
 
@@ -427,6 +457,17 @@ mod tests {
         assert_eq!(settings, Settings::default());
         assert_eq!(problems.len(), 6, "{problems:?}");
         assert!(problems.iter().any(|p| p.contains("kybern.io/ssl-redirct=\"false\": there is no such")));
+    }
+
+    #[test]
+    fn values_that_ingress_nginx_accepts_are_applied() {
+        let (settings, problems) = read(&[
+            ("nginx.ingress.kubernetes.io/force-ssl-redirect", "True"),
+            ("nginx.ingress.kubernetes.io/proxy-read-timeout", "604800"),
+            ("nginx.ingress.kubernetes.io/auth-always-set-cookie", "true"),
+        ]);
+        assert_eq!(problems, [""; 0]);
+        assert!(settings.redirects.force_https && settings.timeout == Duration::from_secs(604_800));
     }
 
     #[test]

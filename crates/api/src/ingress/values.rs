@@ -12,13 +12,19 @@ const MAX_LENGTH: usize = 2048;
 /// Maximum number of variables in a template. Each can expand to a whole URL.
 const MAX_VARIABLES: usize = 8;
 /// The nginx variables that a template may contain.
-const VARIABLES: [&str; 6] = ["scheme", "host", "http_host", "best_http_host", "request_uri", "escaped_request_uri"];
+const VARIABLES: [&str; 7] =
+    ["scheme", "host", "http_host", "best_http_host", "request_uri", "escaped_request_uri", "request_method"];
 
 /// The result of offering an annotation to a group of settings: true if the group has a setting of that name.
 pub(super) type SetResult = Result<bool, String>;
 
+/// Parses the spellings of Go's `strconv.ParseBool`, as ingress-nginx does.
 pub(super) fn boolean(value: &str) -> Result<bool, String> {
-    value.parse().map_err(|_| "must be true or false".to_owned())
+    match value {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err("must be true or false".to_owned()),
+    }
 }
 
 pub(super) fn number(value: &str, range: RangeInclusive<u32>) -> Result<u32, String> {
@@ -83,6 +89,11 @@ pub(super) fn secret_name(value: &str, own_namespace: &str) -> Result<SmolStr, S
     token(name).map(SmolStr::from)
 }
 
+/// Splits the text after a `$` into the name of the variable and the rest.
+pub fn split_variable(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
+}
+
 /// A text with nginx variables, such as `https://$host/login`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(String);
@@ -105,8 +116,7 @@ impl Template {
 
     /// Returns the name of each variable, and the text that follows it.
     fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
-        let ends_name = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        self.0.split('$').skip(1).map(move |part| part.split_at(part.find(ends_name).unwrap_or(part.len())))
+        self.0.split('$').skip(1).map(split_variable)
     }
 
     /// Returns the text with each variable replaced by its value.

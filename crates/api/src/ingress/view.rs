@@ -1,6 +1,5 @@
 //! The part of an Ingress that Kybern uses.
 
-use super::path_regex::REGEX_CHARACTERS;
 use super::{AnnotationProblem, HostClaim, Settings};
 use crate::object::Object;
 use serde::Deserialize;
@@ -64,8 +63,7 @@ pub enum PathType {
     Exact,
     /// Matches the leading segments of the request path.
     Prefix,
-    /// Like Prefix, unless the Ingress has a rewrite target and the path contains regular expression syntax; then it is
-    /// matched as a regular expression.
+    /// Matches any request path that begins with this text, or is a [regular expression](super::RegexHosts).
     ImplementationSpecific,
 }
 
@@ -124,10 +122,10 @@ impl Ingress {
     pub fn key(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
-    /// Returns the hosts that the rules and the TLS entries name.
+    /// Returns the hosts that the rules, the TLS entries and the aliases name.
     pub fn hosts(&self) -> impl Iterator<Item = &SmolStr> {
         let hosts = self.rules.iter().map(|r| &r.host).chain(self.tls.iter().flat_map(|t| &t.hosts));
-        hosts.filter(|h| !h.is_empty())
+        hosts.chain(&self.settings.aliases).filter(|h| !h.is_empty())
     }
     /// Returns the names of the Secrets that hold the certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &SmolStr> {
@@ -152,29 +150,16 @@ impl Ingress {
     }
     /// Returns the claims to the hosts that have a rule or a certificate.
     pub fn host_claims(&self) -> impl Iterator<Item = HostClaim<'_>> {
-        let rule_hosts =
-            self.rules.iter().map(|r| (&r.host, r.host.starts_with('*') && !self.settings.shares_wildcards));
+        let rule_hosts = self.rules.iter().map(|rule| &rule.host).chain(&self.settings.aliases);
+        let rule_hosts = rule_hosts.map(|host| (host, host.starts_with('*') && !self.settings.shares_wildcards));
         let tls_hosts = self.tls.iter().filter(|tls| !tls.secret.is_empty()).flat_map(|tls| &tls.hosts);
         let hosts = rule_hosts.chain(tls_hosts.map(|host| (host, false))).filter(|(host, _)| !host.is_empty());
-        hosts.map(|(host, is_exclusive_wildcard)| HostClaim {
+        hosts.filter(|_| self.settings.claims_hosts).map(|(host, is_exclusive_wildcard)| HostClaim {
             host,
             namespace: &self.namespace,
             name: &self.name,
             is_exclusive_wildcard,
         })
-    }
-    /// Returns true if a path is a regular expression: it has such syntax, and the annotations ask for it.
-    pub fn is_regex(&self, path: &Path) -> bool {
-        let is_enabled = match path.path_type {
-            PathType::Exact => false,
-            PathType::Prefix => self.settings.use_regex,
-            PathType::ImplementationSpecific => self.settings.use_regex || self.settings.rewrite_target.is_some(),
-        };
-        is_enabled && path.path.contains(REGEX_CHARACTERS)
-    }
-    /// Returns the paths that are regular expressions.
-    pub fn regex_paths(&self) -> impl Iterator<Item = &str> {
-        self.rules.iter().flat_map(|r| &r.paths).filter(|path| self.is_regex(path)).map(|path| path.path.as_str())
     }
 }
 
