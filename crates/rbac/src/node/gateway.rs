@@ -1,11 +1,53 @@
 //! The Secrets and ConfigMaps that a node needs to serve Gateways. Objects of other controllers grant nothing.
 
 use kybern_api::environment::Lister;
-use kybern_api::ingress::NGINX_PREFIX;
 use kybern_api::ingress::gateway::{CONTROLLER, GROUP};
+use kybern_api::ingress::{NGINX_PREFIX, ObjectCache};
+use kybern_api::object::Object;
 use kybern_api::tree::{at, list, text};
 use kybern_json::Value;
-use memchr::memmem;
+use smol_str::SmolStr;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// An object of Gateway API that refers to Secrets or ConfigMaps.
+#[derive(Debug)]
+pub(super) struct Referrer {
+    tree: Value,
+    /// The kind, namespace and name of each.
+    references: HashSet<[SmolStr; 3]>,
+}
+
+impl Referrer {
+    fn from_object(object: &Object) -> Option<Self> {
+        let tree = object.tree().ok()?;
+        let per_port = list(&tree, "spec.tls.frontend.perPort").iter().map(|entry| &entry["tls"]);
+        // A BackendTLSPolicy has `validation` directly in its spec.
+        let validators = per_port.chain(at(&tree, "spec.tls.frontend.default")).chain(at(&tree, "spec"));
+        let authorities = validators.flat_map(|tls| list(tls, "validation.caCertificateRefs"));
+        let certificates =
+            list(&tree, "spec.listeners").iter().flat_map(|listener| list(listener, "tls.certificateRefs"));
+        let secrets = certificates.chain(at(&tree, "spec.tls.backend.clientCertificateRef"));
+        let mut references = HashSet::new();
+        for (kind, reference) in authorities.map(|ca| ("ConfigMap", ca)).chain(secrets.map(|secret| ("Secret", secret)))
+        {
+            if text(reference, "group").is_empty() && reference["kind"].as_str().unwrap_or("Secret") == kind {
+                references.insert([kind, namespace_of(reference, &tree), text(reference, "name")].map(SmolStr::new));
+            }
+        }
+        references
+            .extend(password_secret(&tree).map(|(namespace, name)| ["Secret", namespace, name].map(SmolStr::new)));
+        (!references.is_empty()).then_some(Self { tree, references })
+    }
+}
+
+/// Returns the namespace and name of the Secret for basic authentication, which must be in the object's namespace.
+fn password_secret(object: &Value) -> Option<(&str, &str)> {
+    let annotation = |prefix: &str| object["metadata"]["annotations"][format!("{prefix}auth-secret").as_str()].as_str();
+    let value = annotation("kybern.io/").or_else(|| annotation(NGINX_PREFIX))?;
+    let namespace = text(object, "metadata.namespace");
+    Some(value.split_once('/').unwrap_or((namespace, value))).filter(|named| named.0 == namespace)
+}
 
 /// The object that a node asks for.
 pub(super) struct Requested<'a> {
@@ -14,6 +56,7 @@ pub(super) struct Requested<'a> {
     pub(super) namespace: &'a str,
     pub(super) name: &'a str,
     pub(super) objects: &'a dyn Lister,
+    pub(super) cache: &'a ObjectCache<Referrer>,
 }
 
 impl Requested<'_> {
@@ -23,13 +66,13 @@ impl Requested<'_> {
             return false;
         }
         let of_parent = |(kind, plural)| {
-            self.candidates(plural, None)
-                .any(|parent| self.is_used_by_parent(kind, &parent) && self.is_served(kind, &parent))
+            self.referrers(plural, None).iter().any(|parent| {
+                self.is_granted(kind, text(&parent.tree, "metadata.namespace")) && self.is_served(kind, &parent.tree)
+            })
         };
         let of_route = |plural| {
-            self.candidates(plural, Some(self.namespace)).any(|route| {
-                self.has_passwords_of(&route)
-                    && list(&route, "spec.parentRefs").iter().any(|parent| self.names_served_parent(&route, parent))
+            self.referrers(plural, Some(self.namespace)).iter().any(|route| {
+                list(&route.tree, "spec.parentRefs").iter().any(|parent| self.names_served_parent(&route.tree, parent))
             })
         };
         [("Gateway", "gateways"), ("ListenerSet", "listenersets")].into_iter().any(of_parent)
@@ -37,11 +80,11 @@ impl Requested<'_> {
             || self.is_ca_of_policy()
     }
 
-    /// Returns the objects whose JSON contains the requested name.
-    fn candidates(&self, plural: &str, namespace: Option<&str>) -> impl Iterator<Item = Value> {
-        let all = self.objects.list(GROUP, plural, namespace).into_iter();
-        all.filter(|object| memmem::find(&object.bytes.unpack(), self.name.as_bytes()).is_some())
-            .filter_map(|object| object.tree().ok())
+    /// Returns the objects that refer to the requested one.
+    fn referrers(&self, plural: &'static str, namespace: Option<&str>) -> Vec<Arc<Referrer>> {
+        let key = [self.kind, self.namespace, self.name].map(SmolStr::new);
+        let all = self.cache.list(self.objects, (GROUP, plural), namespace, Referrer::from_object);
+        all.iter().filter(|referrer| referrer.references.contains(&key)).cloned().collect()
     }
 
     fn get(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
@@ -68,29 +111,6 @@ impl Requested<'_> {
         self.parent(route, reference, plural).is_some_and(|parent| self.is_served(kind, &parent))
     }
 
-    fn is_used_by_parent(&self, kind: &str, parent: &Value) -> bool {
-        let is_requested = |reference: &Value| {
-            self.is_target(reference, parent) && self.is_granted(kind, text(parent, "metadata.namespace"))
-        };
-        if self.kind == "ConfigMap" {
-            let per_port = list(parent, "spec.tls.frontend.perPort").iter().map(|entry| &entry["tls"]);
-            return per_port
-                .chain(at(parent, "spec.tls.frontend.default"))
-                .flat_map(|tls| list(tls, "validation.caCertificateRefs"))
-                .any(is_requested);
-        }
-        let certificates =
-            list(parent, "spec.listeners").iter().flat_map(|listener| list(listener, "tls.certificateRefs"));
-        certificates.chain(at(parent, "spec.tls.backend.clientCertificateRef")).any(is_requested)
-            || self.has_passwords_of(parent)
-    }
-
-    fn is_target(&self, reference: &Value, from: &Value) -> bool {
-        let kind = reference["kind"].as_str().unwrap_or("Secret");
-        (text(reference, "group"), kind, namespace_of(reference, from), text(reference, "name"))
-            == ("", self.kind, self.namespace, self.name)
-    }
-
     fn is_granted(&self, kind: &str, namespace: &str) -> bool {
         let is_from = |from: &Value| {
             (text(from, "group"), text(from, "kind"), text(from, "namespace")) == (GROUP, kind, namespace)
@@ -108,24 +128,11 @@ impl Requested<'_> {
                 .any(|grant| list(&grant, "spec.from").iter().any(is_from) && list(&grant, "spec.to").iter().any(is_to))
     }
 
-    fn has_passwords_of(&self, object: &Value) -> bool {
-        let annotation =
-            |prefix: &str| object["metadata"]["annotations"][format!("{prefix}auth-secret").as_str()].as_str();
-        let value = annotation("kybern.io/").or_else(|| annotation(NGINX_PREFIX)).unwrap_or_default();
-        let named = value.split_once('/').unwrap_or((self.namespace, value));
-        self.kind == "Secret"
-            && text(object, "metadata.namespace") == self.namespace
-            && named == (self.namespace, self.name)
-    }
-
     fn is_ca_of_policy(&self) -> bool {
-        let refers = |policy: Value| {
-            list(&policy, "spec.validation.caCertificateRefs").iter().any(|ca| self.is_target(ca, &policy))
-        };
         let gateways =
             || self.objects.list(GROUP, "gateways", None).into_iter().filter_map(|gateway| gateway.tree().ok());
         self.kind == "ConfigMap"
-            && self.candidates("backendtlspolicies", Some(self.namespace)).any(refers)
+            && !self.referrers("backendtlspolicies", Some(self.namespace)).is_empty()
             && gateways().any(|gateway| self.is_served("Gateway", &gateway))
     }
 }

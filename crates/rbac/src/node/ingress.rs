@@ -1,9 +1,10 @@
 //! Permissions that a node needs to serve Ingresses.
 
 use kybern_api::environment::Lister;
-use kybern_api::ingress::{self, Ingress, NAMESPACE, SERVICE_ACCOUNT};
+use kybern_api::ingress::{
+    self, IngressNames, NAMESPACE, ObjectCache, POLICY_CONFIG_MAP, ProxyPolicy, SERVICE_ACCOUNT,
+};
 use kybern_api::object::Object;
-use memchr::memmem;
 
 const GROUP: &str = "networking.k8s.io";
 
@@ -21,31 +22,35 @@ pub(super) fn runs_proxy(node: &str, objects: &dyn Lister) -> bool {
 }
 
 /// Returns true if an Ingress that the node serves refers to the Secret `namespace/name`.
-pub(super) fn references_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+pub(super) fn references_secret(
+    cache: &ObjectCache<IngressNames>,
+    node: &str,
+    namespace: &str,
+    name: &str,
+    objects: &dyn Lister,
+) -> bool {
     if namespace.is_empty() || name.is_empty() {
         return false;
     }
-    // Stored objects are compact JSON, so the encoded form of every matching Ingress contains this text.
-    let needle = format!("{name}\"");
-    let mut referencing_ingresses = objects
-        .list(GROUP, "ingresses", Some(namespace))
-        .into_iter()
-        .filter(|object| memmem::find(&object.bytes.unpack(), needle.as_bytes()).is_some())
-        .filter_map(|object| decode(&object))
-        .filter(|ingress| ingress.all_secrets().any(|secret| secret == name))
-        .peekable();
-    let Some(node) = referencing_ingresses.peek().and_then(|_| stored_node(node, objects)) else { return false };
-    let classes = objects.list(GROUP, "ingressclasses", None);
-    let mut served_classes = ingress::classes(classes.iter());
-    served_classes.retain(|class| class.is_served_by(&node.metadata));
-    referencing_ingresses.any(|ingress| served_classes.iter().any(|class| class.name == ingress.class))
+    let ingresses = cache.list(objects, (GROUP, "ingresses"), Some(namespace), IngressNames::from_object);
+    let mut referencing_ingresses = ingresses.iter().filter(|ingress| ingress.secrets.contains(name)).peekable();
+    if referencing_ingresses.peek().is_none() {
+        return false;
+    }
+    let classes = served_classes(node, objects);
+    referencing_ingresses.any(|ingress| classes.iter().any(|class| class.name == ingress.class))
 }
 
-/// Decodes an Ingress. An Ingress that cannot be decoded grants no access.
-fn decode(object: &Object) -> Option<Ingress> {
-    Ingress::from_object(object)
-        .inspect_err(
-            |error| tracing::error!(ingress = %object.metadata.key(), %error, "cannot decode a stored Ingress"),
-        )
-        .ok()
+/// Returns true if the Secret `namespace/name` is the default certificate, and the node serves an IngressClass.
+pub(super) fn is_default_certificate(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+    let policy = objects.get("", "configmaps", POLICY_CONFIG_MAP.0, POLICY_CONFIG_MAP.1);
+    let secret = policy.and_then(|policy| ProxyPolicy::from_object(&policy).default_certificate);
+    secret.is_some_and(|secret| secret.0 == namespace && secret.1 == name) && !served_classes(node, objects).is_empty()
+}
+
+fn served_classes(node: &str, objects: &dyn Lister) -> Vec<ingress::ServedClass> {
+    let Some(node) = stored_node(node, objects) else { return Vec::new() };
+    let mut classes = ingress::classes(objects.list(GROUP, "ingressclasses", None).iter());
+    classes.retain(|class| class.is_served_by(&node.metadata));
+    classes
 }

@@ -10,6 +10,7 @@ use crate::rules::Rule;
 use kybern_api::attributes::Attributes;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::environment::Lister;
+use kybern_api::ingress::{IngressNames, ObjectCache};
 use kybern_api::meta::selector::FieldSelector;
 use kybern_api::object::Object;
 use kybern_api::wireguard;
@@ -35,6 +36,8 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 #[derive(Debug, Default)]
 pub struct NodeAuthorizer {
     referencing_pods: RwLock<HashMap<CacheKey, ReferencingPod>>,
+    ingresses: ObjectCache<IngressNames>,
+    gateway_objects: ObjectCache<gateway::Referrer>,
 }
 
 /// The key in the cache of referencing pods: a node, and an object that the node requests.
@@ -140,14 +143,11 @@ impl NodeAuthorizer {
         let is_related = match scope {
             Scope::Referenced(kind) => {
                 let name = &*requested_name(request, "metadata.name")?;
-                let is_for_gateway =
-                    |kind| gateway::Requested { kind, namespace: &request.namespace, name, objects }.is_needed_by(node);
                 self.is_referenced_by_pod(node, kind, &request.namespace, name, objects)
                     || (kind == ReferencedKind::Secret && self.needs_secret(node, &request.namespace, name, objects))
                     || (kind == ReferencedKind::ConfigMap
                         && [CUSTOM_CONFIG_MAP, wireguard::CONFIG_MAP].contains(&(request.namespace.as_str(), name)))
-                    || (kind == ReferencedKind::Secret && is_for_gateway("Secret"))
-                    || (kind == ReferencedKind::ConfigMap && is_for_gateway("ConfigMap"))
+                    || self.is_needed_by_proxy(node, kind, &request.namespace, name, objects)
             }
             Scope::Token => {
                 self.is_referenced_by_pod(
@@ -182,13 +182,34 @@ impl NodeAuthorizer {
         if is_related { Ok(()) } else { unrelated() }
     }
 
-    /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume for one of its pods.
+    /// Returns true if the node's proxy needs an object for the Ingresses and Gateways that it serves.
+    fn is_needed_by_proxy(
+        &self,
+        node: &str,
+        kind: ReferencedKind,
+        namespace: &str,
+        name: &str,
+        objects: &dyn Lister,
+    ) -> bool {
+        let cache = &self.gateway_objects;
+        let is_for_gateway = |kind| gateway::Requested { kind, namespace, name, objects, cache }.is_needed_by(node);
+        match kind {
+            ReferencedKind::Secret => {
+                ingress::references_secret(&self.ingresses, node, namespace, name, objects)
+                    || is_for_gateway("Secret")
+                    || ingress::is_default_certificate(node, namespace, name, objects)
+            }
+            ReferencedKind::ConfigMap => is_for_gateway("ConfigMap"),
+            _ => false,
+        }
+    }
+
+    /// Returns true if the node needs a Secret to mount a volume for one of its pods.
     fn needs_secret(&self, node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
         let is_used_on_node = |claim: &volumes::Reference| {
             self.is_referenced_by_pod(node, ReferencedKind::Claim, &claim.namespace, &claim.name, objects)
         };
-        ingress::references_secret(node, namespace, name, objects)
-            || volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
+        volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
     }
 
     /// Returns true if a pod on the node references the object.

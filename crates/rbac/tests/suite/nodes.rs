@@ -357,6 +357,39 @@ fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
 }
 
 #[test]
+fn access_to_secrets_follows_changes_to_ingresses_and_the_default_certificate() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
+    let may_read = |node: &str, name: &str| {
+        let request =
+            attributes(&user(&format!("system:node:{node},system:nodes")), &format!("get ns - secrets {name}"));
+        matches!(authorizer.authorize(&request, &lister), Decision::Allow(_))
+    };
+    assert!(may_read("plain", "c-kybern") && !may_read("plain", "new"));
+    let changed = json!({"metadata": {}, "spec": {"ingressClassName": "kybern", "tls": [{"secretName": "new"}]}});
+    lister.put("networking.k8s.io", "ingresses", "ns", "kybern", changed);
+    assert!(!may_read("plain", "c-kybern") && may_read("plain", "new"));
+    lister.remove("networking.k8s.io", "ingresses", "ns", "kybern");
+    assert!(!may_read("plain", "new"));
+    lister.put(
+        "",
+        "configmaps",
+        "kube-system",
+        "kybern-ingress",
+        json!({"data": {"default-ssl-certificate": "ns/new"}}),
+    );
+    assert!(may_read("plain", "new") && !may_read("off", "new") && !may_read("plain", "c-kybern"));
+}
+
+#[test]
+fn each_version_of_an_ingress_is_decoded_once() {
+    let (cache, lister) = (kybern_api::ingress::ObjectCache::default(), lister_with_ingresses());
+    let list = || cache.list(&lister, ("networking.k8s.io", "ingresses"), Some("ns"), |object| Some(object.revision));
+    let old = list();
+    lister.put("networking.k8s.io", "ingresses", "ns", "kybern", json!({}));
+    assert_eq!(list().iter().filter(|new| !old.iter().any(|old| std::sync::Arc::ptr_eq(old, new))).count(), 1);
+}
+
+#[test]
 fn a_node_reads_only_the_secrets_that_served_gateways_may_use() {
     const GROUP: &str = "gateway.networking.k8s.io";
     let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
