@@ -12,6 +12,7 @@ pub(crate) mod event_rate_limit;
 mod external_ips;
 mod gateway_services;
 pub(crate) mod image_policy;
+mod ingress_limits;
 mod limit_ranger;
 mod namespace_lifecycle;
 mod node_declared_features;
@@ -61,6 +62,7 @@ pub(crate) static ALL_PLUGINS: &[PluginEntry] = &[
     (|_| Arc::new(default_classes::DefaultIngressClass), ON_BY_DEFAULT),
     (|_| Arc::new(external_ips::DenyServiceExternalIPs), ON_BY_DEFAULT),
     (|_| Arc::new(gateway_services::GatewayServiceRestriction), ON_BY_DEFAULT),
+    (|_| Arc::new(ingress_limits::IngressLimits::default()), ON_BY_DEFAULT),
     (|_| Arc::new(device_admin_access::DeviceAdminAccess), ON_BY_DEFAULT),
     (|_| Arc::new(topology_labels::PodTopologyLabels), ON_BY_DEFAULT),
     (|_| Arc::new(node_declared_features::NodeDeclaredFeatureValidator), ON_BY_DEFAULT),
