@@ -9,6 +9,7 @@
 //! - An invalid object affects only the listeners and routes that depend on it.
 
 mod backends;
+pub mod certificate;
 pub mod definitions;
 pub mod hostname;
 mod listeners;
