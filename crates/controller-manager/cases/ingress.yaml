@@ -170,3 +170,22 @@ cases:
     key: "policy "
     objects: [{kind: ConfigMap, metadata: {name: kybern-ingress, namespace: kube-system}, data: {trusted-proxies: all}}]
     want: [{event: "Warning InvalidSetting: key trusted-proxies is ignored: it must be IP addresses or CIDRs, separated by commas"}]
+  - name: a missing default certificate is reported
+    key: "policy "
+    objects: [{kind: ConfigMap, metadata: {name: kybern-ingress, namespace: kube-system}, data: {default-ssl-certificate: ns/all}}]
+    want: [{event: "Warning InvalidSetting: cannot use Secret ns/all as the default certificate: it does not exist"}]
+  - name: a class that does not exist is reported
+    key: ns/i
+    with: {Ingress i: {spec: {ingressClassName: traefik}}}
+    want: [{event: 'Warning IngressClassNotFound: IngressClass "traefik" not found; to let Kybern serve this Ingress, create it with the controller kybern.io/ingress'}]
+  - name: a changed Ingress gets its addresses
+    key: addresses ns/i
+    want: [{patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.1}, {ip: 192.0.2.2}]}}}}]
+  - name: a path that the host's owner does not share is a conflict
+    key: ns/i
+    objects:
+      - kind: Ingress
+        apiVersion: networking.k8s.io/v1
+        metadata: {name: first, namespace: m, creationTimestamp: "2030-01-01T00:00:00Z", annotations: {kybern.io/share-paths: ns=/login}}
+        spec: {ingressClassName: kybern, rules: [{host: a.com}]}
+    want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/first, which claimed it first, and does not share the path "/"'}]

@@ -28,8 +28,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. A key without a kind refers
-/// to one Ingress, and triggers a report of its problems.
+/// The `kind` of the work queue key that triggers an update of one Ingress's addresses or, without a name, of all.
+/// A key without a kind refers to one Ingress, and triggers a report of its problems.
 const ADDRESSES_KEY_KIND: &str = "addresses";
 /// Maximum number of problems that are reported for one Ingress. An object's burst of events has the same size.
 const MAX_EVENTS: usize = 25;
@@ -81,7 +81,10 @@ pub(crate) fn def() -> ControllerDef {
             Watch::mapped::<IngressClass>(keys_for_class),
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<Service>(keys_for_service).indexed(load_balancer::MANAGED_SERVICES),
-            Watch::mapped::<Secret>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SECRET)),
+            Watch::mapped::<Secret>(|delta, view| {
+                [keys_for_referenced_object(delta, view, INGRESSES_BY_SECRET), policy::keys_for_secret(delta, view)]
+                    .concat()
+            }),
             Watch::mapped::<ConfigMap>(|delta, view| {
                 [host_record::keys_for_config_map(delta, view), policy::keys_for_config_map(delta, view)].concat()
             }),
@@ -101,14 +104,16 @@ fn addresses_key() -> Key {
     Key { kind: ADDRESSES_KEY_KIND.into(), ..Key::default() }
 }
 
-/// Returns the keys that update the record of hosts and all addresses, the key of the changed Ingress, and the keys of
+/// Returns the keys that update the record of hosts, the keys of the changed Ingress, and the keys of
 /// the Ingresses that compete with it for a host or for the namespace's regular expressions.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let [old, new] = [&delta.old, &delta.new].map(|item| item.as_ref().and_then(parsed_ingress));
+    let mut keys =
+        Vec::from_iter(delta.new.as_ref().map(|item| Key { kind: ADDRESSES_KEY_KIND.into(), ..Key::of(item) }));
     if old == new {
-        return vec![addresses_key()];
+        return keys;
     }
-    let mut keys = vec![host_record::key(), addresses_key()];
+    keys.insert(0, host_record::key());
     keys.extend(delta.new.as_ref().map(Key::of));
     let ingresses = view.of::<Ingress>();
     for changed in old.into_iter().chain(new) {
@@ -116,14 +121,18 @@ fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
         let competes = |item: &&Item| parsed_ingress(item).is_some_and(|other| claims.overlap(other));
         keys.extend(ingresses.iter().filter(competes).map(Key::of));
     }
-    if let Some(changed) = new.filter(|ingress| ingress.regex_paths().next().is_some()) {
+    if let Some(changed) = new.filter(|ingress| possible_regexes(ingress).next().is_some()) {
         let neighbours = || ingresses.in_namespace(&changed.namespace);
-        let mut regexes = neighbours().filter_map(parsed_ingress).flat_map(|ingress| ingress.regex_paths());
+        let mut regexes = neighbours().filter_map(parsed_ingress).flat_map(possible_regexes);
         if regexes.nth(MAX_REGEXES_PER_NAMESPACE).is_some() {
             keys.extend(neighbours().map(Key::of));
         }
     }
     keys
+}
+
+fn possible_regexes(ingress: &ingress_api::Ingress) -> impl Iterator<Item = &ingress_api::Path> {
+    ingress.rules.iter().flat_map(|rule| &rule.paths).filter(|path| path.has_regex_syntax())
 }
 
 fn keys_for_class(_: &Delta, view: &View) -> Vec<Key> {
@@ -172,19 +181,23 @@ fn served_ingresses(view: &View) -> Vec<&ingress_api::Ingress> {
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     match key.kind.as_str() {
-        ADDRESSES_KEY_KIND => plan_addresses(context.view),
+        ADDRESSES_KEY_KIND => plan_addresses(context.view, key),
         host_record::KEY_KIND => host_record::plan(context.view),
         policy::KEY_KIND => Ok(policy::plan(context.view)),
         _ => plan_events(context.view, key),
     }
 }
 
-/// Updates the status of every Ingress with the addresses of the ready nodes that serve its class.
-fn plan_addresses(view: &View) -> Result<Plan, Error> {
+/// Updates the status of the key's Ingresses with the addresses of the ready nodes that serve their class.
+fn plan_addresses(view: &View, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let status_by_class: HashMap<SmolStr, IngressStatus> =
         served_classes(view).into_iter().map(|c| (c.name.clone(), status(view, &c))).collect();
-    for item in view.of::<Ingress>().iter().filter(|i| i.object.metadata.deletion_timestamp.is_none()) {
+    let items = match key.name.is_empty() {
+        true => Vec::from_iter(view.of::<Ingress>().iter()),
+        false => Vec::from_iter(view.get::<Ingress>(&key.namespace, &key.name)),
+    };
+    for item in items.into_iter().filter(|i| i.object.metadata.deletion_timestamp.is_none()) {
         let Some(status) = parsed_ingress(item).and_then(|i| status_by_class.get(&i.class)) else { continue };
         let stored: Ingress = decode(item)?;
         plan.add_action(update_status::<Ingress>(&item.object, stored.status.as_ref(), status)?);
@@ -216,7 +229,7 @@ fn plan_events(view: &View, key: &Key) -> Result<Plan, Error> {
             }
             problems::find_problems(ingress, class, view)?
         }
-        None => problems::of_foreign_ingress(ingress).into_iter().collect(),
+        None => problems::of_foreign_ingress(ingress, view).into_iter().collect(),
     };
     for (reason, message) in problems.into_iter().take(MAX_EVENTS) {
         plan.add_event(warning(item, reason, message));

@@ -23,10 +23,26 @@ pub(super) fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<Ingress>().iter().map(Key::of).chain([Key { kind: KEY_KIND.into(), ..Key::default() }]).collect()
 }
 
+pub(super) fn keys_for_secret(delta: &Delta, view: &View) -> Vec<Key> {
+    let secret = read(view).default_certificate.map(|(namespace, name)| Key::new(namespace.as_str(), name.as_str()));
+    let is_default = secret.is_some() && delta.latest().map(Key::of) == secret;
+    Vec::from_iter(is_default.then(|| Key { kind: KEY_KIND.into(), ..Key::default() }))
+}
+
+fn check_default_certificate(policy: &ProxyPolicy, view: &View) -> Option<String> {
+    let (namespace, name) = policy.default_certificate.as_ref()?;
+    let reason = match view.find::<Secret>(namespace, name).ok()? {
+        Some(secret) => super::validate_certificate(&secret).err()?,
+        None => "it does not exist".into(),
+    };
+    Some(format!("cannot use Secret {namespace}/{name} as the default certificate: {reason}"))
+}
+
 pub(super) fn plan(view: &View) -> Plan {
     let mut plan = Plan::none();
     let Some(item) = view.get::<ConfigMap>(POLICY_CONFIG_MAP.0, POLICY_CONFIG_MAP.1) else { return plan };
-    for message in read(view).problems.into_iter().take(super::MAX_EVENTS) {
+    let policy = read(view);
+    for message in check_default_certificate(&policy, view).into_iter().chain(policy.problems).take(super::MAX_EVENTS) {
         let involved_object = reference::<ConfigMap>(&item.object);
         plan.add_event(EventRecord { involved_object, warning: true, reason: "InvalidSetting".into(), message });
     }

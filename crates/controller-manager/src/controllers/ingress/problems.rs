@@ -3,13 +3,14 @@
 use super::{MAX_EVENTS, host_record, policy, served_ingresses};
 use crate::controllers::load_balancer;
 use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::networking::v1::IngressClass;
 use kybern_api::ingress::{
-    Backend, HostOwners, Ingress, MAX_PROXY_TLS_PER_NAMESPACE, MAX_REGEXES_PER_NAMESPACE, PathRegex, Port, ProblemKind,
-    ProxyTls, ProxyTlsQuota, RegexQuota, RuleOwnership, ServedClass, compare_age,
+    Backend, CONTROLLER, HostOwners, Ingress, MAX_PROXY_TLS_PER_NAMESPACE, MAX_REGEXES_PER_NAMESPACE,
+    MAX_SECRETS_PER_NAMESPACE, PathRegex, Port, ProblemKind, ProxyTls, ProxyTlsQuota, RegexHosts, RegexQuota,
+    RuleOwnership, ServedClass, compare_age,
 };
 use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
-use rcgen::{KeyPair, PublicKeyData};
 use std::collections::{BTreeSet, HashSet};
 
 type Problem = (&'static str, String);
@@ -58,10 +59,16 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// Returns the problem of an Ingress that has Kybern's annotations, but a class that Kybern does not serve.
-pub(super) fn of_foreign_ingress(ingress: &Ingress) -> Option<Problem> {
+/// Returns the problem of an Ingress whose class Kybern does not serve.
+pub(super) fn of_foreign_ingress(ingress: &Ingress, view: &View) -> Option<Problem> {
+    let class = &ingress.class;
+    if !class.is_empty() && view.get::<IngressClass>("", class).is_none() {
+        let message = format!(
+            "IngressClass {class:?} not found; to let Kybern serve this Ingress, create it with the controller {CONTROLLER}"
+        );
+        return Some(("IngressClassNotFound", message));
+    }
     ingress.has_own_annotations.then(|| {
-        let class = &ingress.class;
         let message =
             format!("the kybern.io/ annotations have no effect, because Kybern does not serve the class {class:?}");
         (ProblemKind::Unsupported.event_reason(), message)
@@ -86,7 +93,7 @@ fn find_conflicts(ingress: &Ingress, served: &[&Ingress], view: &View) -> Vec<St
         record.as_ref(),
         competitors.iter().flat_map(|other| other.host_claims()).chain(of_routes.gateway_claims()),
     );
-    let mut ownership = RuleOwnership::new(&owners);
+    let mut ownership = RuleOwnership::new(&owners, &competitors);
     for older in competitors.iter().filter(|other| compare_age(other, ingress).is_lt() && claims.overlap(other)) {
         ownership.assign(older);
     }
@@ -95,15 +102,17 @@ fn find_conflicts(ingress: &Ingress, served: &[&Ingress], view: &View) -> Vec<St
 
 /// Returns the regular expressions of an Ingress that are ignored.
 fn find_ignored_regexes(ingress: &Ingress, served: &[&Ingress]) -> Vec<String> {
-    if ingress.regex_paths().next().is_none() {
+    let hosts = RegexHosts::new(served);
+    let patterns = hosts.patterns(ingress);
+    if patterns.is_empty() {
         return Vec::new();
     }
     let mut quota = RegexQuota::default();
     for older in served.iter().filter(|o| o.namespace == ingress.namespace && compare_age(o, ingress).is_lt()) {
-        older.regex_paths().for_each(|pattern| _ = quota.admit(&ingress.namespace, pattern));
+        hosts.patterns(older).into_iter().for_each(|pattern| _ = quota.admit(&ingress.namespace, pattern));
     }
     let (admitted, excess): (Vec<&str>, Vec<&str>) =
-        ingress.regex_paths().partition(|p| quota.admit(&ingress.namespace, p));
+        patterns.into_iter().partition(|p| quota.admit(&ingress.namespace, p));
     let shorten = |pattern: &str| pattern.chars().take(200).collect::<String>();
     let over_quota = excess.first().map(|first| {
         let (first, count) = (shorten(first), excess.len());
@@ -125,6 +134,7 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     problems.extend(policy::access_problems(&ingress.settings.access, &ingress.namespace, view));
     problems.extend(check_canary(ingress, &served));
     problems.extend(check_tls_quota(ingress, &served));
+    problems.extend(check_secret_limit(ingress, &served));
     let backend_secret = ingress.settings.proxy_tls.secret.as_ref();
     let missing_secret = backend_secret.filter(|name| view.get::<Secret>(&ingress.namespace, name).is_none());
     problems.extend(missing_secret.map(|name| ("SecretNotFound", format!("secret {name:?} not found"))));
@@ -145,11 +155,24 @@ pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View)
     for backend in backends {
         problems.extend(check_service(backend, ingress, view)?);
     }
-    for secret in ingress.secrets() {
+    // Guests are served with the certificate of the host's owner.
+    let mut seen = HashSet::new();
+    for secret in ingress.secrets().filter(|name| ingress.settings.claims_hosts && seen.insert(*name)) {
         problems.extend(check_certificate(secret, ingress, view)?);
     }
     problems.extend(unsupported.iter().map(|p| (p.kind.event_reason(), p.message.clone())));
     Ok(problems)
+}
+
+/// Reports Ingresses that admission has not checked, such as those that an earlier release stored.
+fn check_secret_limit(ingress: &Ingress, served: &[&Ingress]) -> Option<Problem> {
+    ingress.all_secrets().next()?;
+    let neighbours = served.iter().filter(|other| other.namespace == ingress.namespace);
+    let secrets: HashSet<_> = neighbours.flat_map(|other| other.all_secrets()).collect();
+    let message = format!(
+        "the namespace's Ingresses have more than {MAX_SECRETS_PER_NAMESPACE} Secrets, so nodes may not load all of them; use wildcard certificates, or another namespace"
+    );
+    (secrets.len() > MAX_SECRETS_PER_NAMESPACE).then_some(("TooManySecrets", message))
 }
 
 fn check_tls_quota(ingress: &Ingress, served: &[&Ingress]) -> Option<Problem> {
@@ -214,25 +237,14 @@ fn check_certificate(name: &str, ingress: &Ingress, view: &View) -> Result<Optio
 
 /// Checks that a Secret has a valid certificate and the matching key. The error describes the problem.
 pub(crate) fn validate_certificate(secret: &Secret) -> Result<(), String> {
-    let read_pem = |key: &str| {
-        let found = secret.data.as_ref().and_then(|d| d.get(key)).ok_or_else(|| format!("it has no {key}"))?;
-        std::str::from_utf8(&found.0).map_err(|_| format!("its {key} is not PEM"))
-    };
-    let (certificate, key) = (read_pem("tls.crt")?, read_pem("tls.key")?);
-    let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(|_| "its tls.crt is not PEM")?;
-    let certificate = pem.parse_x509().map_err(|e| format!("its tls.crt: {e}"))?;
-    let key = KeyPair::from_pem(key).map_err(|e| format!("its tls.key: {e}"))?;
-    if certificate.public_key().subject_public_key.data != key.der_bytes() {
-        return Err("the certificate does not match the key".to_owned());
-    }
-    Ok(())
+    kybern_gateway::certificate::validate(&|key| Some(secret.data.as_ref()?.get(key)?.0.clone()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use k8s_openapi::ByteString;
-    use rcgen::CertificateParams;
+    use rcgen::{CertificateParams, KeyPair};
 
     fn secret(entries: &[(&str, String)]) -> Secret {
         let data = entries.iter().map(|(k, v)| ((*k).to_owned(), ByteString(v.clone().into_bytes()))).collect();
@@ -248,6 +260,9 @@ mod tests {
             validate_certificate(&secret(&[("tls.crt", certificate.to_owned()), ("tls.key", key.to_owned())]))
         };
         assert_eq!(validate(&pem, &key.serialize_pem()), Ok(()));
+        let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+        let combined = format!("{parameters}{}{pem}", key.serialize_pem());
+        assert_eq!(validate(&combined, &combined), Ok(()));
         let message = validate(&pem, &other_key.serialize_pem()).expect_err("another key");
         assert_eq!(message, "the certificate does not match the key");
         assert_eq!(validate("x", &key.serialize_pem()), Err("its tls.crt is not PEM".to_owned()));
