@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Only [`kybern_api::ingress::HostOwners`] decides which namespace owns a host. Requests for that host reach no
 //!   other namespace, and neither do requests on a connection with that host's certificate. If a route owns the
-//!   host, its Gateway decides which namespaces may share it.
+//!   host, its Gateway decides which namespaces may share it. An Ingress can share paths of its hosts.
 //! - An invalid Ingress, Secret or Service only affects the requests that depend on it.
 //! - Without an Ingress or a Gateway to serve, no port is open and no endpoints are watched.
 //! - At most one frame of a request's body is in memory, unless the request is mirrored or its route has retries.
@@ -27,6 +27,7 @@ mod external_name;
 mod forward;
 mod gateway;
 mod headers;
+mod host_routes;
 mod http1;
 mod http2;
 mod listeners;
@@ -38,6 +39,8 @@ mod request;
 mod resolver;
 mod rewrite;
 pub mod routes;
+mod routing;
+mod search;
 mod secrets;
 mod session;
 mod target;

@@ -203,6 +203,7 @@ impl ConnectionServer {
         let protocol = gateway_protocol.or(self.role.protocol());
         let mut info =
             ClientInfo::new(ClientConnection { client, port: local.port(), tls: protocol == Some(PortProtocol::Tls) });
+        info.socket_peer = peer.ip().to_canonical();
         let is_pool_address = self.proxy.routes().gateways.pool_addresses.contains(&local.ip());
         (info.local, info.reaches_ingresses) = (Some(local), self.role.protocol().is_some() && !is_pool_address);
         match protocol {
