@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::error::Status;
+use kybern_api::ingress::SERVE_INGRESSES_LABEL;
 use kybern_api::ingress::gateway::SERVICE_LABEL;
 use kybern_api::object::{Object, ObjectMeta, shared_list};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -100,7 +101,8 @@ fn trim(object: Object, trim_fields: TrimFn) -> Object {
 
 /// Keeps only the name, the namespace, and the labels that affect routing.
 fn trim_metadata(metadata: &ObjectMeta) -> ObjectMeta {
-    let affects_routing = |key: &str| key == SERVICE_NAME_LABEL || key.starts_with(PROXY_LABEL_PREFIX);
+    let affects_routing =
+        |key: &str| [SERVICE_NAME_LABEL, SERVE_INGRESSES_LABEL].contains(&key) || key.starts_with(PROXY_LABEL_PREFIX);
     // Every EndpointSlice has this key, and it is too long to be stored inline.
     let shared_key =
         |key: &SmolStr| if key == SERVICE_NAME_LABEL { SmolStr::new_static(SERVICE_NAME_LABEL) } else { key.clone() };
