@@ -143,11 +143,11 @@
     spec: {rules: [{host: a.com, http: {paths: [{pathType: Prefix, path: /, backend: {resource: {kind: Bucket, name: b}}}]}}]}
   requests: [[a.com/, "503"]]
 
-- name: ImplementationSpecific paths are prefixes
+- name: ImplementationSpecific paths are prefixes of the text
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: ImplementationSpecific, path: "/a", backend: {service: {name: a, port: {number: 80}}}}, {pathType: ImplementationSpecific, backend: {service: {name: all, port: {number: 80}}}}]}}]}
-  requests: [[a.com/a/b, "ns/a:80"], [a.com/ab, "ns/all:80"]]
+  requests: [[a.com/a/b, "ns/a:80"], [a.com/ab, "ns/a:80"], [a.com/A, "ns/all:80"]]
 
 - name: with a rewrite target, paths may be regular expressions
   ingresses:

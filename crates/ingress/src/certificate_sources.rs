@@ -36,17 +36,27 @@ impl<'a> CertificateSources<'a> {
     }
 
     /// Returns the Secrets of each owned host, in order of preference. A host is listed even if it has none, so that it
-    /// does not get the certificate of another namespace's wildcard.
-    pub(crate) fn by_host(&self, owners: &HostOwners) -> Vec<(SmolStr, Vec<NamespacedName>)> {
+    /// does not get the certificate of another namespace's wildcard. Hosts with a TLS entry end with `default`.
+    pub(crate) fn by_host(
+        &self,
+        owners: &HostOwners,
+        aliases: &HashMap<SmolStr, SmolStr>,
+        default: Option<NamespacedName>,
+    ) -> Vec<(SmolStr, Vec<NamespacedName>)> {
         let mut by_host = Vec::new();
         for (host, owner) in owners.iter() {
             let own = |name: &str| self.secrets.get(&(owner.namespace.clone(), name.into()));
             let wildcard = wildcard_for(host).filter(|wildcard| wildcard != host).unwrap_or_default();
             let wants_shared = self.without_secret.contains(&(&owner.namespace, host));
-            let lists = [own(host), own(&wildcard), self.shared.get(wildcard.as_str()).filter(|_| wants_shared)];
+            let of_aliased = aliases.get(host).and_then(|aliased| own(aliased));
+            let lists =
+                [own(host), own(&wildcard), of_aliased, self.shared.get(wildcard.as_str()).filter(|_| wants_shared)];
             // The newest entry takes precedence. The limit bounds the work for an Ingress with very many entries.
             let secrets = lists.into_iter().flatten().flat_map(|list| list.iter().rev().take(MAX_SECRETS_PER_HOST));
-            by_host.push((host.clone(), secrets.cloned().collect()));
+            let has_entry = wants_shared
+                || lists.iter().any(Option::is_some)
+                || self.without_secret.contains(&(&owner.namespace, &SmolStr::new(&wildcard)));
+            by_host.push((host.clone(), secrets.chain(default.as_ref().filter(|_| has_entry)).cloned().collect()));
         }
         by_host
     }

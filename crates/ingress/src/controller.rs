@@ -8,7 +8,7 @@ use crate::ports::{OpenPorts, PortServer};
 use crate::proxy::Proxy;
 use crate::resolver::{Caches, Resolver};
 use crate::routes::Table;
-use crate::secrets::ObjectWatches;
+use crate::secrets::{ObjectWatches, TablePart};
 use crate::tls::{self, Certificates};
 use kybern_api::ingress::acme::{CHALLENGES_CONFIG_MAP, Challenge};
 use kybern_api::ingress::gateway::{CLAIMS_CONFIG_MAP, is_gateway_service};
@@ -21,11 +21,10 @@ use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::Writer;
 use kybern_gateway::service::ServiceInfo;
 use rustls::crypto::CryptoProvider;
-use rustls::sign::CertifiedKey;
-use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -35,6 +34,8 @@ use tokio_util::sync::CancellationToken;
 const CONFIG_MAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for loading the Secrets of a new table. The wait lets a host change its Secret without a gap.
 const NEW_SECRET_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for loading the Gateways, and then the Secrets, of the first table. The ports open only afterwards.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {
@@ -127,6 +128,10 @@ impl Ingress {
             nodes: self.sources.nodes,
             changed: Arc::default(),
             slice_changes: None,
+            ingresses_outdated: Arc::new(true.into()),
+            gateways_outdated: true,
+            has_ingresses: false,
+            pool_addresses: HashMap::new(),
         };
         cancel.run_until_cancelled(controller.run()).await;
         controller.ports.set(HashSet::new());
@@ -156,6 +161,12 @@ struct Controller {
     nodes: Arc<Informer>,
     /// Notified when the table must be built again.
     changed: Arc<Notify>,
+    ingresses_outdated: Arc<AtomicBool>,
+    /// True if all routes of Gateways must be evaluated again.
+    gateways_outdated: bool,
+    has_ingresses: bool,
+    /// The addresses from pools on which Ingresses are not served, by Service.
+    pool_addresses: HashMap<NamespacedName, Vec<IpAddr>>,
     /// Present while there is something to serve.
     slice_changes: Option<UnboundedReceiver<Delta>>,
     proxy: Arc<Proxy>,
@@ -166,13 +177,6 @@ struct Controller {
     /// The Services that belong to Gateways.
     gateway_services: HashSet<NamespacedName>,
     gateway_watches: Option<GatewayWatches>,
-}
-
-/// Everything that the proxy needs to serve one state of the cluster.
-struct ProxyState {
-    table: Table,
-    certificates: HashMap<SmolStr, Option<Arc<CertifiedKey>>>,
-    sockets: HashSet<(SocketAddr, PortRole)>,
 }
 
 /// Notifies `changed` of each change to an informer's objects for which `is_relevant` returns true.
@@ -186,10 +190,10 @@ pub(crate) fn notify_on_change(informer: &Informer, changed: &Arc<Notify>, is_re
     }));
 }
 
-fn is_host_record(delta: &Delta) -> bool {
-    delta
-        .latest()
-        .is_some_and(|item| [HOSTS_CONFIG_MAP.1, CLAIMS_CONFIG_MAP.1].contains(&item.object.metadata.name.as_str()))
+/// Returns true if only the status of an Ingress has changed.
+fn is_same_ingress(delta: &Delta) -> bool {
+    let [old, new] = [&delta.old, &delta.new].map(|item| item.as_ref()?.extract::<api::Ingress>());
+    old.is_some() && old == new
 }
 
 fn node_addresses(node: &Object) -> Vec<IpAddr> {
@@ -208,7 +212,8 @@ async fn wait_for_sync(informers: &[Arc<Informer>]) {
 impl Controller {
     async fn run(&mut self) {
         wait_for_sync(
-            &[&self.ingresses, &self.classes, &self.resolver.services, &self.resolver.slices].map(Arc::clone),
+            &[&self.nodes, &self.ingresses, &self.classes, &self.resolver.services, &self.resolver.slices]
+                .map(Arc::clone),
         )
         .await;
         if tokio::time::timeout(CONFIG_MAP_TIMEOUT, wait_for_sync(&self.config_maps)).await.is_err() {
@@ -216,33 +221,34 @@ impl Controller {
                 "cannot read the proxy's ConfigMaps yet; each host goes to its oldest Ingress, and no other proxy is trusted"
             );
         }
-        let hosts_changed = Arc::new(Notify::new());
-        for informer in &self.config_maps {
-            notify_on_change(informer, &hosts_changed, is_host_record);
-            notify_on_change(informer, &self.changed, |delta| !is_host_record(delta));
-        }
-        for informer in [&self.ingresses, &self.classes] {
-            notify_on_change(informer, &self.changed, |_| true);
+        for informer in self.config_maps.iter().chain([&self.ingresses, &self.classes]) {
+            let (changed, is_outdated) = (self.changed.clone(), self.ingresses_outdated.clone());
+            informer.add_change_handler(Box::new(move |delta| {
+                if delta.is_some_and(|delta| !is_same_ingress(delta)) {
+                    is_outdated.store(true, Ordering::Release);
+                    changed.notify_one();
+                }
+                true
+            }));
         }
         let (mut nodes, mut services) = (self.nodes.subscribe(), self.resolver.services.subscribe());
+        while let Ok(delta) = services.try_recv() {
+            self.apply_service_change(&delta);
+        }
+        _ = tokio::time::timeout(STARTUP_TIMEOUT, self.wait_for_gateways()).await;
+        self.update_routes(STARTUP_TIMEOUT).await;
         loop {
             let is_outdated = tokio::select! {
                 // Cheap updates come first, so that changing routes cannot delay the endpoints.
                 biased;
                 Some(delta) = services.recv() => self.apply_service_change(&delta),
                 Some(delta) = async { self.slice_changes.as_mut()?.recv().await } => self.apply_slice_change(&delta),
-                Some(delta) = nodes.recv() => self.affects_this_node(&delta),
+                Some(delta) = nodes.recv() => self.affects_this_node(&delta) && self.invalidate(true, true),
                 () = self.ports.join(), if self.ports.has_tasks() => false,
-                () = self.resolver.secrets.changed() => true,
-                () = self.resolver.config_maps.changed() => true,
+                () = self.resolver.secrets.changed() => self.check_references(),
+                () = self.resolver.config_maps.changed() => self.check_references(),
                 () = self.changed.notified() => {
-                    self.update_routes(None).await;
-                    false
-                }
-                // Each new host changes two records, which the Gateways' part of the table does not depend on.
-                () = hosts_changed.notified() => {
-                    let gateways = self.gateway_watches.as_ref().map(|_| self.proxy.routes().gateways.clone());
-                    self.update_routes(gateways).await;
+                    self.update_routes(NEW_SECRET_TIMEOUT).await;
                     false
                 }
             };
@@ -252,18 +258,46 @@ impl Controller {
         }
     }
 
+    async fn wait_for_gateways(&mut self) {
+        self.watch_gateways();
+        while self.gateway_watches.as_ref().is_some_and(|watches| !watches.is_synced()) {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Marks parts of the table as outdated. Returns true if there are any.
+    fn invalidate(&mut self, ingresses: bool, gateways: bool) -> bool {
+        self.ingresses_outdated.fetch_or(ingresses, Ordering::Release);
+        self.gateways_outdated |= gateways;
+        ingresses || gateways
+    }
+
+    /// Invalidates the parts of the table whose Secrets or ConfigMaps have changed. Returns true if there are any.
+    fn check_references(&mut self) -> bool {
+        let Resolver { secrets, config_maps, .. } = &self.resolver;
+        let [ingresses, gateways] = [TablePart::Ingresses, TablePart::Gateways]
+            .map(|part| secrets.is_outdated(part) || config_maps.is_outdated(part));
+        self.invalidate(ingresses, gateways)
+    }
+
     /// Updates a Service's endpoints. Returns true if the table depends on the change too.
     fn apply_service_change(&mut self, delta: &Delta) -> bool {
-        let Some(item) = delta.latest() else { return false };
-        let name = NamespacedName::of(&item.object);
+        let Some(Item { object, .. }) = delta.latest() else { return false };
+        let name = NamespacedName::of(object);
         self.resolver.update_endpoints(&name);
-        let is_referenced = self.resolver.gateway.services.remove(&name).is_some();
-        let is_for_gateway = delta.new.is_some() && is_gateway_service(&item.object.metadata);
+        let is_referenced = self.resolver.gateway.invalidate_service(&name);
+        let is_for_gateway = delta.new.is_some() && is_gateway_service(&object.metadata);
+        let is_exclusive = is_for_gateway
+            || (delta.new.is_some() && object.metadata.label(api::SERVE_INGRESSES_LABEL) != Some("true"));
+        let service = is_exclusive.then(|| ServiceInfo::from_object(object)).filter(ServiceInfo::has_pool_address);
+        let addresses = service.map(|service| service.addresses());
+        let has_new_addresses = self.pool_addresses.remove(&name) != addresses;
+        self.pool_addresses.extend(addresses.map(|addresses| (name.clone(), addresses)));
         let has_new_role = match is_for_gateway {
             true => self.gateway_services.insert(name),
             false => self.gateway_services.remove(&name),
         };
-        is_referenced || is_for_gateway || has_new_role
+        self.invalidate(false, is_for_gateway || has_new_role || has_new_addresses) || is_referenced
     }
 
     /// Updates the endpoints of a slice's Service. The table never depends on them, so this returns false.
@@ -306,81 +340,105 @@ impl Controller {
         (ingresses, owners)
     }
 
-    /// Replaces the table. If `gateways` is given, that part is not built again.
-    async fn update_routes(&mut self, gateways: Option<Arc<GatewayTable>>) {
-        if gateways.is_none() {
-            self.resolver.set_policy(self.config_map(POLICY_CONFIG_MAP, ProxyPolicy::from_object).unwrap_or_default());
-            self.resolver.secrets.mark_unused();
-            self.resolver.config_maps.mark_unused();
-        }
-        let mut state = self.build(gateways.clone());
+    /// Replaces the table, after waiting up to `timeout` for the Secrets and ConfigMaps that are new in it.
+    async fn update_routes(&mut self, timeout: Duration) {
+        let mut table = Table::clone(&self.proxy.routes());
+        let mut has_new_hosts = self.update_table(&mut table);
         let new_watches = [self.resolver.secrets.new_watches(), self.resolver.config_maps.new_watches()].concat();
         if !new_watches.is_empty() {
-            _ = tokio::time::timeout(NEW_SECRET_TIMEOUT, wait_for_sync(&new_watches)).await;
-            state = self.build(gateways);
+            _ = tokio::time::timeout(timeout, wait_for_sync(&new_watches)).await;
+            self.check_references();
+            has_new_hosts |= self.update_table(&mut table);
         }
-        self.certificates.set(state.certificates);
-        self.proxy.set_routes(state.table);
-        self.ports.set(state.sockets);
-        self.resolver.remove_unused();
-        tracing::debug!("routes updated");
-    }
-
-    fn build(&mut self, gateways: Option<Arc<GatewayTable>>) -> ProxyState {
-        let store = self.ingresses.store();
-        let (ingresses, owners) = self.served_ingresses(&store);
-        let mut sockets = HashSet::new();
-        if !ingresses.is_empty() {
+        if has_new_hosts {
+            self.load_certificates(&table, &self.certificates.clone());
+        }
+        let mut sockets = table.gateways.sockets.clone();
+        if self.has_ingresses {
             sockets.extend([(self.config.http, PortRole::Http), (self.config.https, PortRole::Https)]);
         }
-        self.watch_endpoints(!ingresses.is_empty() || !self.gateway_services.is_empty());
-        let tls_quota = api::ProxyTlsQuota::new(&ingresses);
-        let mut table = Table::new(&ingresses, owners, &self.proxy.routes(), |ingress, service| {
-            self.resolver.ingress_target(ingress, service, &tls_quota)
-        });
-        table.policy = self.resolver.policy.clone();
-        table.gateways = gateways.unwrap_or_else(|| Arc::new(self.build_gateways()));
-        sockets.extend(&table.gateways.sockets);
-        table.challenges = self.config_map(CHALLENGES_CONFIG_MAP, Challenge::list).unwrap_or_default();
         // A Gateway on the nodes' addresses gets certificates without an HTTP listener.
         if !table.gateways.tcp.is_empty() && table.challenges.iter().any(|challenge| challenge.gateway.is_none()) {
             sockets.insert((self.config.http, PortRole::Http));
         }
+        self.proxy.set_routes(table);
+        self.ports.set(sockets);
+        self.resolver.remove_unused();
+        tracing::debug!("routes updated");
+    }
+
+    /// Updates the outdated parts of a table. Returns true if that of the Ingresses is among them.
+    fn update_table(&mut self, table: &mut Table) -> bool {
+        let has_new_hosts = self.ingresses_outdated.swap(false, Ordering::Acquire);
+        if has_new_hosts {
+            self.update_ingresses(table);
+        }
+        self.watch_endpoints();
+        self.update_gateways(table);
+        has_new_hosts
+    }
+
+    fn update_ingresses(&mut self, table: &mut Table) {
+        self.resolver.set_policy(self.config_map(POLICY_CONFIG_MAP, ProxyPolicy::from_object).unwrap_or_default());
+        if table.policy != self.resolver.policy {
+            *table = Table::with_policy(self.resolver.policy.clone());
+            self.gateways_outdated = true;
+        }
+        let store = self.ingresses.store();
+        let (ingresses, owners) = self.served_ingresses(&store);
+        self.has_ingresses = !ingresses.is_empty();
+        self.watch_endpoints();
+        self.resolver.start_reading(TablePart::Ingresses, true);
+        let tls_quota = api::ProxyTlsQuota::new(&ingresses);
+        *table = Table::new(&ingresses, owners, table, |ingress, service| {
+            self.resolver.ingress_target(ingress, service, &tls_quota)
+        });
+        table.challenges = self.config_map(CHALLENGES_CONFIG_MAP, Challenge::list).unwrap_or_default();
+        // Starts the watches, without changing the certificates that clients get.
+        self.load_certificates(table, &Certificates::default());
+    }
+
+    fn load_certificates(&mut self, table: &Table, into: &Certificates) {
         let secrets = &mut self.resolver.secrets;
-        let certificates = table
-            .tls_secrets
-            .iter()
-            .map(|(host, names)| (host.clone(), names.iter().find_map(|name| secrets.certificate(name))))
-            .collect();
-        ProxyState { table, certificates, sockets }
+        secrets.start_reading(TablePart::Ingresses, false);
+        let default = table.default_certificate().filter(|_| self.has_ingresses);
+        into.default.store(default.and_then(|name| secrets.certificate(&name)));
+        let hosts = table.tls_secrets.iter();
+        into.set(
+            hosts
+                .map(|(host, names)| (host.clone(), names.iter().find_map(|name| secrets.certificate(name))))
+                .collect(),
+        );
     }
 
-    fn build_gateways(&mut self) -> GatewayTable {
-        let node =
-            self.nodes.get(&self.node).filter(|node| node.object.metadata.label(api::NODE_LABEL) != Some("false"));
-        let Some(node) = node.filter(|_| !self.gateway_services.is_empty()) else {
+    fn watch_gateways(&mut self) {
+        let node = self.nodes.get(&self.node);
+        let runs_proxy = node.is_some_and(|node| node.object.metadata.label(api::NODE_LABEL) != Some("false"));
+        if !runs_proxy || self.gateway_services.is_empty() {
             (self.gateway_watches, self.resolver.gateway) = Default::default();
-            return GatewayTable::default();
+            self.resolver.start_reading(TablePart::Gateways, true);
+        } else if self.gateway_watches.is_none() {
+            self.gateway_watches = Some(GatewayWatches::start(self.client.clone(), self.changed.clone()));
+        }
+    }
+
+    fn update_gateways(&mut self, table: &mut Table) {
+        self.watch_gateways();
+        let previous = (!std::mem::take(&mut self.gateways_outdated)).then_some(&*table.gateways);
+        let node_ips = self.nodes.get(&self.node).map(|node| node_addresses(&node.object)).unwrap_or_default();
+        let updated = match &self.gateway_watches {
+            Some(watches) => gateway::build(watches, &mut self.resolver, self.config, &node_ips, previous),
+            None => Some(GatewayTable::default()),
         };
-        let watches = self
-            .gateway_watches
-            .get_or_insert_with(|| GatewayWatches::start(self.client.clone(), self.changed.clone()));
-        let node_ips = node_addresses(&node.object);
-        let mut table = gateway::build(watches, &mut self.resolver, self.config, &node_ips);
-        table.pool_addresses = self.pool_addresses(&node_ips);
-        table
-    }
-
-    /// Reads the Gateways' pool addresses from their Services, which are known before the Gateways are.
-    fn pool_addresses(&self, node_ips: &[IpAddr]) -> HashSet<IpAddr> {
-        let items = self.gateway_services.iter().filter_map(|name| self.resolver.services.get(name));
-        let services = items.map(|item| ServiceInfo::from_object(&item.object)).filter(ServiceInfo::has_pool_address);
+        let Some(gateways) = updated else { return };
         // A pool may overlap with the nodes' addresses, which must keep serving Ingresses.
-        services.flat_map(|service| service.addresses()).filter(|ip| !node_ips.contains(ip)).collect()
+        let pool_addresses =
+            self.pool_addresses.values().flatten().filter(|ip| !node_ips.contains(ip)).copied().collect();
+        table.gateways = Arc::new(GatewayTable { pool_addresses, ..gateways });
     }
 
-    fn watch_endpoints(&mut self, is_needed: bool) {
-        if !is_needed {
+    fn watch_endpoints(&mut self) {
+        if !self.has_ingresses && self.gateway_services.is_empty() {
             self.slice_changes = None;
         } else if self.slice_changes.is_none() {
             self.resolver.slices.add_index(SLICES_BY_SERVICE);

@@ -7,6 +7,7 @@ use http::header::{
 };
 use http::{Version, request};
 use smol_str::SmolStr;
+use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 
 /// Hop-by-hop headers: they concern one connection, not the message.
@@ -24,12 +25,29 @@ static HOP_BY_HOP: [HeaderName; 7] = [
 /// the backend.
 const HTTP_PROTOCOLS: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
+const FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
+const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
+const ORIGINAL_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// The headers that backends trust, so that no client may send them. CGI turns `Proxy` into `HTTP_PROXY`.
+const TRUSTED_HEADERS: [&str; 10] = [
+    "forwarded",
+    "proxy",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "x-forwarded-scheme",
+    "x-original-forwarded-for",
+    "x-real-ip",
+    "x-scheme",
+];
 
 /// The connection on which a request arrived.
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +64,8 @@ pub struct ClientConnection {
 #[derive(Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) connection: ClientConnection,
+    /// The other end of the socket. With the PROXY protocol, this is not the client.
+    pub(crate) socket_peer: IpAddr,
     /// The namespace that owns the host for which the client got a certificate.
     pub(crate) tls_namespace: Option<SmolStr>,
     /// The key of the Gateway's listener that has made the TLS handshake.
@@ -65,6 +85,7 @@ impl ClientInfo {
             .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
         Self {
             connection,
+            socket_peer: connection.client,
             tls_namespace: None,
             tls_listener: None,
             local: None,
@@ -92,7 +113,11 @@ pub(crate) fn has_unsupported_coding(headers: &HeaderMap) -> bool {
 }
 
 fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
-    headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim)
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|v| v.as_bytes().split(|byte| *byte == b','))
+        .filter_map(|item| std::str::from_utf8(item.trim_ascii()).ok())
 }
 
 /// Returns true for the headers that routes must not set. A wrong length would let one namespace's response spill
@@ -135,7 +160,7 @@ pub(crate) fn prepare_request(
     }
     strip_hop_by_hop(headers);
     headers.remove(EXPECT);
-    headers.remove(FORWARDED);
+    remove_if(headers, |name| TRUSTED_HEADERS.iter().any(|trusted| looks_like(name, trusted)));
     if let Some(protocol) = upgrade {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, protocol.clone());
@@ -152,8 +177,39 @@ pub(crate) fn prepare_request(
     if let Some(host) = host {
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(HOST, host.clone());
-    } else {
-        headers.remove(FORWARDED_HOST);
+    }
+}
+
+/// Makes the further changes of ingress-nginx, after [`prepare_request`]. `forwarded_for` is the client's own value.
+pub(crate) fn prepare_for_ingress(
+    headers: &mut HeaderMap,
+    forwarded_for: Option<HeaderValue>,
+    allows_underscores: bool,
+) {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || (byte == b'_' && allows_underscores);
+    remove_if(headers, |name| !name.bytes().all(is_valid));
+    if let Some(scheme) = headers.get(FORWARDED_PROTO).cloned() {
+        headers.insert(FORWARDED_SCHEME, scheme.clone());
+        headers.insert(SCHEME, scheme);
+    }
+    headers.extend(forwarded_for.map(|value| (ORIGINAL_FORWARDED_FOR, value)));
+    if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty) {
+        // Each state has another random key, without a system call.
+        let random = RandomState::new();
+        let id = format!("{:016x}{:016x}", random.hash_one(0_u8), random.hash_one(1_u8));
+        headers.extend(HeaderValue::try_from(id).ok().map(|id| (REQUEST_ID, id)));
+    }
+}
+
+/// Returns true if two names in lower case differ at most in their punctuation, which CGI and its successors replace.
+pub(crate) fn looks_like(name: &str, other: &str) -> bool {
+    let is_alike = |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
+    name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_alike)
+}
+
+pub(crate) fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    for name in Vec::from_iter(headers.keys().filter(|name| is_unwanted(name.as_str())).cloned()) {
+        headers.remove(name);
     }
 }
 
@@ -170,8 +226,9 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 /// Returns the value of a cookie.
 pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(';'));
-    cookies.filter_map(|c| c.trim().split_once('=')).find_map(|(k, v)| (k == name).then_some(v))
+    let mut cookies = headers.get_all(COOKIE).into_iter().flat_map(|v| v.as_bytes().split(|byte| *byte == b';'));
+    let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    std::str::from_utf8(value).ok()
 }
 
 #[cfg(test)]
@@ -234,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_cookie_is_found_among_others() {
-        let head = head(&[("cookie", "a=1; kybern=x"), ("cookie", "b=2")]);
+        let head = head(&[("cookie", "city=Köln; kybern2=y; kybern=x"), ("cookie", "b=2")]);
         assert_eq!(cookie(&head.headers, "kybern"), Some("x"));
         assert_eq!(cookie(&head.headers, "b"), Some("2"));
         assert_eq!(cookie(&head.headers, "c"), None);

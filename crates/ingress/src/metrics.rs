@@ -98,7 +98,10 @@ impl Metrics {
         new: &HashSet<&RouteLabels>,
     ) {
         for route in old.filter(|route| !new.contains(*route)) {
-            self.durations.remove(route);
+            // A route that has had no request has no counters either.
+            if !self.durations.remove(route) {
+                continue;
+            }
             for code in 100..600 {
                 self.requests.remove(&RequestLabels::for_route(route, code));
             }

@@ -1,24 +1,26 @@
 //! Handles one request: finds its route, checks it, and forwards it or returns an error response.
 
+use crate::access::AuthContext;
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
-use crate::gateway::{NO_ROUTE, filters};
+use crate::gateway::filters;
 use crate::headers::{self, ClientInfo};
 use crate::http1::UpstreamBody;
 use crate::metrics::{Metrics, RouteLabels, RouteSeries};
 use crate::request::ClientRequest;
-use crate::routes::{RouteMatch, Table};
+use crate::routes::Table;
+use crate::routing::{is_passed_through, route};
 use crate::target::Target;
 use crate::tls::Certificates;
-use crate::{acme, canary, client_address, cors, path, rewrite};
+use crate::{acme, client_address, cors, path, rewrite};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION, STRICT_TRANSPORT_SECURITY};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use kybern_api::ingress::{PathRegex, ranges_contain};
+use kybern_api::ingress::ranges_contain;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -97,7 +99,7 @@ impl Proxy {
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
         let old_table = self.table.swap(Arc::new(table));
-        self.metrics.remove_stale_routes(old_table.route_labels(), &self.table.load().route_labels().collect());
+        self.table.load().remove_stale_metrics(&old_table, &self.metrics);
     }
 
     /// Returns the current routes.
@@ -118,9 +120,12 @@ impl Proxy {
                 .get(CONTENT_TYPE)
                 .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         let table = self.table.load_full();
-        let mut target = None;
-        let response =
-            self.route_and_forward(request, client_info, &table, &mut target).await.unwrap_or_else(Into::into);
+        let (mut target, mut is_https) = (None, client_info.connection.tls);
+        let result = self.route_and_forward(request, client_info, &table, &mut target, &mut is_https).await;
+        let mut response = result.unwrap_or_else(Into::into);
+        if let Some(hsts) = table.hsts.as_ref().filter(|_| is_https) {
+            response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(|| hsts.clone());
+        }
         let (status, took) = (response.status().as_u16(), started_at.elapsed());
         match target {
             Some(target) => self.metrics.observe(&target.route, &target.series, status, took),
@@ -133,13 +138,15 @@ impl Proxy {
         if is_grpc { for_grpc_client(response) } else { response }
     }
 
-    /// Handles a request and sets `matched_target` to the target of its route, even if the request fails.
+    /// Handles a request and sets `matched_target` to the target of its route, even if the request fails. Sets
+    /// `is_https` to what a trusted proxy says about the client.
     async fn route_and_forward<'a>(
         &self,
         request: Request<Incoming>,
         peer: &ClientInfo,
         table: &'a Table,
         matched_target: &mut Option<&'a Target>,
+        is_https: &mut bool,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let (head, body) = request.into_parts();
         let forwarded = match ranges_contain(&table.policy.trusted_proxies, peer.connection.client) {
@@ -148,6 +155,7 @@ impl Proxy {
         };
         let uri = head.uri.clone();
         let mut request = ClientRequest::new(head, forwarded.as_ref().unwrap_or(peer))?;
+        *is_https = request.client.connection.tls;
         if request.head.method == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
@@ -156,10 +164,10 @@ impl Proxy {
         }
         let decoded_path = path::normalize(uri.path());
         check_unambiguous(&decoded_path)?;
-        if let Some(response) = acme::respond(table, peer, &request.host, &decoded_path) {
+        if let Some(response) = acme::respond(table, peer, &request.host, &String::from_utf8_lossy(&decoded_path)) {
             return Ok(response);
         }
-        let (target, path_regex) = route(table, &request, peer, &decoded_path)?;
+        let (target, path_regex) = route(table, &request, peer, &decoded_path).await?;
         *matched_target = Some(target);
         target.guards.iter().try_for_each(|guard| guard.check_client(request.client.connection.client))?;
         self.check_redirects(table, target, &request)?;
@@ -170,8 +178,9 @@ impl Proxy {
             *response.status_mut() = StatusCode::NO_CONTENT;
             response
         } else {
-            let path = upstream_path(&uri, &decoded_path, target, path_regex)?;
-            self.forward(target, &mut request, path, body).await.unwrap_or_else(Into::into)
+            let path = rewrite::upstream_path(&request, &decoded_path, target, path_regex).await?;
+            let context = AuthContext { upstream: &self.upstream, table, peer, target };
+            self.forward(&context, &mut request, path, body).await.unwrap_or_else(Into::into)
         };
         for (name, value) in &request.response_headers {
             response.headers_mut().append(name, value.clone());
@@ -186,18 +195,27 @@ impl Proxy {
     /// Authenticates a request, and sends it to the target's backend.
     async fn forward(
         &self,
-        target: &Target,
+        context: &AuthContext<'_>,
         request: &mut ClientRequest<'_>,
         mut path: PathAndQuery,
         body: Incoming,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let (target, is_ingress) = (context.target, context.target.service.is_some());
         check_content_length(&request.head.headers, target)?;
         let protocol = headers::requested_upgrade(request.head.version, &request.head.headers);
+        let forwarded_for = request.head.headers.get(headers::FORWARDED_FOR).cloned();
         // This comes first, so that a client's `Connection` header cannot remove the headers that are added below.
         headers::prepare_request(&mut request.head, request.raw_host.as_ref(), request.client, protocol.as_ref());
+        if is_ingress {
+            headers::prepare_for_ingress(
+                &mut request.head.headers,
+                forwarded_for,
+                context.table.policy.allows_underscores,
+            );
+        }
         let mut has_password = false;
         for guard in target.guards.iter().filter(|guard| guard.settings.access.authenticates()) {
-            Box::pin(guard.authenticate(request, &self.upstream, has_password)).await?;
+            Box::pin(guard.authenticate(request, context, has_password)).await?;
             has_password |= guard.settings.access.basic_auth;
         }
         // As in ingress-nginx, the backend does not get the password.
@@ -240,7 +258,12 @@ impl Proxy {
     ) -> Result<(), ErrorResponse> {
         let (settings, redirects) = (&target.settings, &target.settings.redirects);
         let has_https = || is_passed_through(table, target, request) || self.certificates.find(&request.host).is_some();
-        if !request.client.connection.tls && (redirects.force_https || (settings.ssl_redirect && has_https())) {
+        // A solver such as cert-manager's must be reachable before the host has its certificate.
+        let is_solver = target.route.path.starts_with("/.well-known/acme-challenge");
+        if !request.client.connection.tls
+            && !is_solver
+            && (redirects.force_https || (settings.ssl_redirect && has_https()))
+        {
             let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
             return Err(ErrorResponse::redirect(
                 308,
@@ -249,7 +272,9 @@ impl Proxy {
         }
         match (redirects.location(), &redirects.app_root) {
             (Some((location, code)), _) => Err(ErrorResponse::redirect(code, request.expand(location))),
-            (None, Some(root)) if request.head.uri.path() == "/" => Err(ErrorResponse::redirect(302, root.clone())),
+            (None, Some(root)) if *path::normalize(request.head.uri.path()) == *b"/" => {
+                Err(ErrorResponse::redirect(302, root.clone()))
+            }
             _ => Ok(()),
         }
     }
@@ -267,52 +292,10 @@ fn for_grpc_client(mut response: Response<ResponseBody>) -> Response<ResponseBod
 pub(crate) const MISDIRECTED: ErrorResponse =
     ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
 
-/// Returns the target of a request that has arrived from `peer`, and the regular expression that matched its path.
-fn route<'a>(
-    table: &'a Table,
-    request: &ClientRequest<'_>,
-    peer: &ClientInfo,
-    decoded_path: &str,
-) -> Result<(&'a Target, Option<&'a PathRegex>), ErrorResponse> {
-    match table.gateway_port(peer, &request.host) {
-        Some(port) => return Ok((port.route(request, decoded_path, peer.tls_listener.as_ref())?, None)),
-        None if !peer.reaches_ingresses => return Err(NO_ROUTE),
-        None if peer.tls_listener.is_some() => return Err(MISDIRECTED),
-        None => {}
-    }
-    if let Some(host) = table.www_redirect(&request.host) {
-        let port = request.authority().rfind(':').map_or("", |index| &request.authority()[index..]);
-        return Err(ErrorResponse::redirect(
-            308,
-            format!("{}://{host}{port}{}", request.scheme(), request.path_and_query()),
-        ));
-    }
-    match table.find(&request.host, decoded_path) {
-        RouteMatch::Target(target, _) if peer.tls_namespace.as_ref().is_some_and(|own| *own != target.namespace) => {
-            Err(MISDIRECTED)
-        }
-        RouteMatch::Target(target, _) if peer.connection.tls && is_passed_through(table, target, request) => {
-            Err(MISDIRECTED)
-        }
-        RouteMatch::Target(target, path_regex) => Ok((canary::select(target, &request.head.headers), path_regex)),
-        RouteMatch::NoService => {
-            Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"))
-        }
-        RouteMatch::PathTooLong => Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long")),
-        RouteMatch::NotFound => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path")),
-    }
-}
+pub(crate) const AMBIGUOUS_PATH: ErrorResponse = ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous");
 
-/// Passthrough needs a path of a named host. It has no effect on other rules.
-fn is_passed_through(table: &Table, target: &Target, request: &ClientRequest<'_>) -> bool {
-    target.settings.ssl_passthrough && table.passthrough(&request.host).is_some()
-}
-
-pub(crate) fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
-    match path::is_ambiguous(decoded_path) {
-        true => Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous")),
-        false => Ok(()),
-    }
+pub(crate) fn check_unambiguous(decoded_path: &[u8]) -> Result<(), ErrorResponse> {
+    if path::is_ambiguous(decoded_path) { Err(AMBIGUOUS_PATH) } else { Ok(()) }
 }
 
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
@@ -322,23 +305,4 @@ fn check_content_length(headers: &HeaderMap, target: &Target) -> Result<(), Erro
         (Some(length), Some(limit)) if length > limit => Err(ErrorResponse::too_large()),
         _ => Ok(()),
     }
-}
-
-/// Returns the path and query for the backend: unchanged, unless the path is rewritten.
-fn upstream_path(
-    uri: &Uri,
-    decoded_path: &str,
-    target: &Target,
-    path_regex: Option<&PathRegex>,
-) -> Result<PathAndQuery, ErrorResponse> {
-    let original = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-    let Some(rewrite_target) = &target.settings.rewrite_target else { return Ok(original()) };
-    let mut path = rewrite::rewrite_path(rewrite_target, path_regex, decoded_path);
-    // A capture group can turn a part of a segment into a dot segment: `/static..` becomes `/public/..`.
-    check_unambiguous(&path::normalize(path.split('?').next().unwrap_or_default()))?;
-    if let Some(query) = uri.query() {
-        path.push(if path.contains('?') { '&' } else { '?' });
-        path.push_str(query);
-    }
-    PathAndQuery::try_from(path).map_err(|e| ErrorResponse::unsendable(&e.into()))
 }

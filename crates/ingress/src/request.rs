@@ -45,12 +45,19 @@ impl<'a> ClientRequest<'a> {
 
     /// Replaces the nginx variables in a template.
     pub(crate) fn expand(&self, template: &Template) -> String {
-        template.expand(|name| match name {
+        template.expand(|name| self.variable(name).unwrap_or_default())
+    }
+
+    /// Returns the value of an nginx variable.
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        Some(match name {
             "scheme" => self.scheme().into(),
             "host" => self.host.clone(),
+            "http_host" | "best_http_host" => self.authority().into(),
+            "request_method" => self.head.method.as_str().into(),
             "request_uri" => self.path_and_query().into(),
             "escaped_request_uri" => form_urlencoded::byte_serialize(self.path_and_query().as_bytes()).collect(),
-            _ => self.authority().into(),
+            _ => return None,
         })
     }
 }

@@ -1,15 +1,15 @@
 //! Turns the references in Ingresses and routes into endpoints, certificates and access rules.
 //!
-//! The table is built anew after every change. Whatever has state or is expensive to create is cached for as long as a
-//! table uses it, so rate limits and pooled connections outlast changes.
+//! Whatever has state or is expensive to create is cached for as long as a table uses it, so rate limits and pooled
+//! connections outlast changes.
 
-use crate::access::{Guard, Passwords, RateLimiter};
+use crate::access::{AUTH_TIMEOUT, Guard, Passwords, RateLimiter};
 use crate::backend::{self, Backend, Backends, EndpointFilter, Endpoints, PortKey, Protocol};
 use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS, TlsClient};
 use crate::external_name::ExternalName;
 use crate::gateway::GatewayCaches;
 use crate::proxy::ErrorResponse;
-use crate::secrets::ObjectWatches;
+use crate::secrets::{ObjectWatches, TablePart};
 use crate::target::Target;
 use crate::tls;
 use http::StatusCode;
@@ -28,8 +28,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Maximum time for which a request waits for an authentication service.
-const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 const OVER_TLS_QUOTA: ErrorResponse =
     ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the namespace has too many TLS settings for backends");
 
@@ -171,7 +169,10 @@ impl Resolver {
             let read = || Passwords::new(PasswordFile::from_secret(&secret, is_map), permit);
             Some(self.caches.passwords.get_or_create(((name, secret.revision), is_map), read))
         });
-        let url = rules.auth_url.as_ref().filter(|url| self.policy.check_auth_url(url, namespace).is_ok());
+        let url = rules
+            .auth_url
+            .as_ref()
+            .filter(|url| !url.is_on_requested_host() && self.policy.check_auth_url(url, namespace).is_ok());
         let auth_service = url.map(|url| self.auth_service(url, settings.timeout.min(AUTH_TIMEOUT)));
         let limiter = self.caches.limiters.get_or_create((kind, owner.clone()), RateLimiter::default);
         Some(Arc::new(Guard { settings: settings.clone(), limiter, passwords, auth_service }))
@@ -206,6 +207,13 @@ impl Resolver {
             self.policy = Arc::new(policy);
             self.caches.backends.services().for_each(|service| self.update_endpoints(service));
         }
+    }
+
+    /// Notes that the following calls are for this part of the table. `is_complete` is true if they ask for all Secrets
+    /// and ConfigMaps that the part needs.
+    pub(crate) fn start_reading(&mut self, part: TablePart, is_complete: bool) {
+        self.secrets.start_reading(part, is_complete);
+        self.config_maps.start_reading(part, is_complete);
     }
 
     /// Releases everything that the new table does not use.

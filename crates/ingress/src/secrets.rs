@@ -1,16 +1,29 @@
 //! Watches the Secrets or ConfigMaps that the routes refer to. A node may not list them, so each has its own watch.
 
 use crate::tls;
+use kybern_api::ingress::MAX_SECRETS_PER_NAMESPACE;
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{Resource, Selection, Transport};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
+use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Number of watches from which a namespace gets no more than [`MAX_SECRETS_PER_NAMESPACE`]. A server allows a node
+/// 4,096, and other namespaces need some too.
+const MAX_UNRATIONED_WATCHES: usize = 3000;
+
+/// A part of the routing table that is built on its own.
+#[derive(Clone, Copy)]
+pub(crate) enum TablePart {
+    Ingresses,
+    Gateways,
+}
 
 pub(crate) struct ObjectWatches {
     resource: Resource,
@@ -18,13 +31,16 @@ pub(crate) struct ObjectWatches {
     pub(crate) provider: Arc<CryptoProvider>,
     cancel: CancellationToken,
     entries: HashMap<NamespacedName, ObjectWatch>,
+    /// The number of entries in each namespace.
+    counts: HashMap<SmolStr, usize>,
+    reader: TablePart,
     changed: Arc<Notify>,
 }
 
 struct ObjectWatch {
     informer: Arc<Informer>,
-    /// True if the table that is being built has asked for the object.
-    is_used: bool,
+    /// For each [`TablePart`] that uses the object, the revision that it has read, or 0 if the object was missing.
+    read_revisions: [Option<u64>; 2],
     /// True until the first table that asks for the object is in use.
     is_new: bool,
     /// The Secret's revision when it was last decoded.
@@ -49,6 +65,8 @@ impl ObjectWatches {
             provider,
             cancel,
             entries: HashMap::new(),
+            counts: HashMap::new(),
+            reader: TablePart::Ingresses,
             changed: Arc::default(),
         }
     }
@@ -56,28 +74,49 @@ impl ObjectWatches {
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
-    /// Returns an object, and watches it from now on.
+    /// Returns an object, and watches it from now on. Returns None if its namespace has too many watches.
     pub(crate) fn get(&mut self, name: &NamespacedName) -> Option<Object> {
         if !self.entries.contains_key(name) {
+            let count = self.counts.entry(name.namespace.clone()).or_default();
+            if *count >= MAX_SECRETS_PER_NAMESPACE && self.entries.len() >= MAX_UNRATIONED_WATCHES {
+                return None;
+            }
+            *count += 1;
             self.entries.insert(name.clone(), self.start_watch(name));
         }
         let entry = self.entries.get_mut(name)?;
-        entry.is_used = true;
-        entry.informer.get(name).map(|item| item.object)
+        let object = entry.informer.get(name).map(|item| item.object);
+        entry.read_revisions[self.reader as usize].get_or_insert(object.as_ref().map_or(0, |object| object.revision));
+        object
+    }
+    /// Returns true if an object has changed since a part of the table read it.
+    pub(crate) fn is_outdated(&self, part: TablePart) -> bool {
+        self.entries.iter().any(|(name, entry)| {
+            let current = || entry.informer.get(name).map_or(0, |item| item.object.revision);
+            entry.read_revisions[part as usize].is_some_and(|revision| revision != current())
+        })
     }
     /// Returns the watches that have been started since the last call of [`Self::remove_unused`].
     pub(crate) fn new_watches(&self) -> Vec<Arc<Informer>> {
         self.entries.values().filter(|entry| entry.is_new).map(|entry| entry.informer.clone()).collect()
     }
-    pub(crate) fn mark_unused(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.is_used = false);
+    pub(crate) fn start_reading(&mut self, part: TablePart, is_complete: bool) {
+        self.reader = part;
+        if is_complete {
+            self.entries.values_mut().for_each(|entry| entry.read_revisions[part as usize] = None);
+        }
     }
-    /// Stops watching the objects that nobody has asked for since the last call of [`Self::mark_unused`].
+    /// Stops watching the objects that no part of the table uses.
     pub(crate) fn remove_unused(&mut self) {
-        self.entries.retain(|_, entry| {
+        self.entries.retain(|name, entry| {
             entry.is_new = false;
-            entry.is_used
+            let is_used = entry.read_revisions != [None; 2];
+            if !is_used {
+                self.counts.entry(name.namespace.clone()).and_modify(|count| *count -= 1);
+            }
+            is_used
         });
+        self.counts.retain(|_, count| *count > 0);
     }
 
     fn start_watch(&self, name: &NamespacedName) -> ObjectWatch {
@@ -95,7 +134,7 @@ impl ObjectWatches {
         }));
         ObjectWatch {
             informer,
-            is_used: true,
+            read_revisions: [None; 2],
             is_new: true,
             decoded_revision: 0,
             certificate: None,
@@ -133,5 +172,26 @@ impl ObjectWatch {
                 );
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_client::memory::MemoryApi;
+
+    #[tokio::test]
+    async fn one_namespace_cannot_take_all_watches() {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut watches =
+            ObjectWatches::new("secrets", Arc::new(MemoryApi::default()), provider, CancellationToken::new());
+        (0..4200).for_each(|number| _ = watches.get(&NamespacedName::new("large", number.to_string())));
+        watches.start_reading(TablePart::Gateways, true);
+        watches.get(&NamespacedName::new("shop", "cert"));
+        watches.remove_unused();
+        assert_eq!(watches.entries.len(), MAX_UNRATIONED_WATCHES + 1);
+        watches.start_reading(TablePart::Ingresses, true);
+        watches.remove_unused();
+        assert_eq!(watches.counts, HashMap::from([("shop".into(), 1)]));
     }
 }

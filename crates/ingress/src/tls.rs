@@ -1,13 +1,13 @@
 //! Selects the certificate for the requested host. Certificates can be replaced while connections are open.
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kybern_api::ingress::wildcard_for;
 use kybern_api::object::Object;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{Error as PemError, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
@@ -15,32 +15,6 @@ use serde::Deserialize;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
-
-/// Reasons why a Secret's certificate cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The Secret cannot be decoded.
-    #[error("it cannot be read")]
-    Decode(#[from] kybern_json::Error),
-    /// The Secret lacks the entry with this name.
-    #[error("it has no {0}")]
-    Missing(&'static str),
-    /// An entry's value is not base64.
-    #[error("its {0} is not base64")]
-    Base64(&'static str, #[source] base64::DecodeError),
-    /// An entry's value is not PEM.
-    #[error("its {0} is not PEM")]
-    Pem(&'static str, #[source] PemError),
-    /// The PEM data contains no certificate or private key.
-    #[error("its {0} is empty")]
-    Empty(&'static str),
-    /// The private key does not match the certificate.
-    #[error("the private key does not match the certificate")]
-    KeyMismatch(#[source] rustls::Error),
-}
-
-const CERTIFICATE_ENTRY: &str = "tls.crt";
-const PRIVATE_KEY_ENTRY: &str = "tls.key";
 
 #[derive(Deserialize)]
 struct Secret {
@@ -52,23 +26,9 @@ struct Secret {
 ///
 /// # Errors
 /// If the Secret does not contain a usable certificate and a matching private key.
-pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<CertifiedKey, Error> {
-    let secret: Secret = secret.deserialize()?;
-    let pem = |key: &'static str| {
-        let text = secret.data.get(key).ok_or(Error::Missing(key))?;
-        STANDARD.decode(text).map_err(|e| Error::Base64(key, e))
-    };
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&pem(CERTIFICATE_ENTRY)?)
-        .collect::<Result<_, _>>()
-        .map_err(|e| Error::Pem(CERTIFICATE_ENTRY, e))?;
-    if chain.is_empty() {
-        return Err(Error::Empty(CERTIFICATE_ENTRY));
-    }
-    let key = PrivateKeyDer::pem_slice_iter(&pem(PRIVATE_KEY_ENTRY)?)
-        .next()
-        .transpose()
-        .map_err(|e| Error::Pem(PRIVATE_KEY_ENTRY, e))?;
-    CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
+pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let secret: Secret = secret.deserialize().map_err(|_| "it cannot be read")?;
+    kybern_gateway::certificate::parse(&|key| STANDARD.decode(secret.data.get(key)?).ok(), provider)
 }
 
 /// Returns the entry `ca.crt` of a Secret, or nothing.
@@ -89,6 +49,8 @@ pub(crate) fn parse_roots(pem: &[u8]) -> RootCertStore {
 #[derive(Debug, Default)]
 pub struct Certificates {
     by_host: ArcSwap<HashMap<SmolStr, Option<Arc<CertifiedKey>>>>,
+    /// The certificate for all other handshakes.
+    pub(crate) default: ArcSwapOption<CertifiedKey>,
 }
 
 impl Certificates {
@@ -105,7 +67,7 @@ impl Certificates {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.find(&hello.server_name()?.to_ascii_lowercase())
+        hello.server_name().and_then(|name| self.find(&name.to_ascii_lowercase())).or_else(|| self.default.load_full())
     }
 }
 

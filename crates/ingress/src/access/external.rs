@@ -1,53 +1,62 @@
 //! Asks an authentication service about a request, as nginx's `auth_request` does. The service gets the headers but
 //! not the body. Its redirects are not followed, and the client never sees its response's body.
 
+use super::{AuthContext, NOT_APPLICABLE};
 use crate::body::SharedBody;
-use crate::forward::{Upstream, UpstreamRequest};
-use crate::headers;
+use crate::forward::UpstreamRequest;
+use crate::gateway::filters;
 use crate::proxy::ErrorResponse;
 use crate::request::ClientRequest;
 use crate::target::Target;
+use crate::{headers, path, rewrite, routing};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, SET_COOKIE, WWW_AUTHENTICATE};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, Method, StatusCode};
+use http::{HeaderMap, HeaderName, Method, Request, StatusCode};
 use kybern_api::ingress::{AccessRules, AuthUrl};
+use std::time::Duration;
 
+/// Maximum time for which a request waits for an authentication service.
+pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+const NOT_ROUTED: ErrorResponse = ErrorResponse::new(
+    StatusCode::INTERNAL_SERVER_ERROR,
+    "the path in auth-url needs a route of its own, without authentication",
+);
 const FAILED: ErrorResponse =
     ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service failed");
 
-/// Removes the headers that only the service may set. Many frameworks treat `_` in a name like `-`.
+/// Removes the headers that only the service may set.
 pub(super) fn remove_identity_headers(rules: &AccessRules, headers: &mut HeaderMap) {
-    let reserved =
-        Vec::from_iter(rules.auth_response_headers.iter().map(|name| name.to_ascii_lowercase().replace('_', "-")));
-    let is_reserved = |name: &&HeaderName| reserved.contains(&name.as_str().replace('_', "-"));
-    for name in Vec::from_iter(headers.keys().filter(is_reserved).cloned()) {
-        headers.remove(name);
-    }
+    headers::remove_if(headers, |name| rules.auth_response_headers.iter().any(|own| headers::looks_like(name, own)));
 }
 
 pub(super) async fn authenticate(
     rules: &AccessRules,
     url: &AuthUrl,
-    service: &Target,
+    service: Option<&Target>,
     request: &mut ClientRequest<'_>,
-    upstream: &Upstream,
+    context: &AuthContext<'_>,
     hides_password: bool,
 ) -> Result<(), ErrorResponse> {
     let mut service_headers = headers_for_service(url, request)?;
     if hides_password {
         service_headers.remove(AUTHORIZATION);
     }
+    let mut path = PathAndQuery::try_from(request.expand(&url.path)).map_err(|_| FAILED)?;
+    let service = match url.is_on_requested_host() {
+        true => route_on_requested_host(context, request, &mut service_headers, &mut path).await?,
+        false => service.ok_or(NOT_APPLICABLE)?,
+    };
     let upstream_request = UpstreamRequest {
         target: service,
         method: &rules.auth_method.as_ref().and_then(|method| method.parse().ok()).unwrap_or(Method::GET),
         headers: &service_headers,
-        path: PathAndQuery::try_from(request.expand(&url.path)).map_err(|_| FAILED)?,
+        path,
         body: SharedBody::from(Bytes::new()),
         is_client_tls: false,
         upgrade: None,
     };
-    let response = upstream.send(upstream_request).await.map_err(|_| FAILED)?;
+    let response = context.upstream.send_within(AUTH_TIMEOUT, upstream_request).await.map_err(|_| FAILED)?;
     let copy = |name: HeaderName, to: &mut HeaderMap| {
         response.headers().get_all(&name).iter().for_each(|value| _ = to.append(&name, value.clone()));
     };
@@ -70,13 +79,44 @@ pub(super) async fn authenticate(
     }
 }
 
+/// Finds the service among the routes of the requested host, and applies that route's changes to `headers` and `path`.
+async fn route_on_requested_host<'a>(
+    context: &AuthContext<'a>,
+    original: &ClientRequest<'_>,
+    headers: &mut HeaderMap,
+    path: &mut PathAndQuery,
+) -> Result<&'a Target, ErrorResponse> {
+    let mut head = Request::new(()).into_parts().0;
+    (head.uri, head.headers) = (path.clone().into(), std::mem::take(headers));
+    let mut request = ClientRequest::new(head, original.client)?;
+    let decoded_path = path::normalize(path.path()).into_owned();
+    let (service, regex) =
+        routing::route(context.table, &request, context.peer, &decoded_path).await.map_err(|_| NOT_ROUTED)?;
+    // On a host without an owner, and on a Gateway's listener, another tenant could add the path and admit everybody.
+    let is_shared_by_owner = service.service.is_some() && context.table.namespace_of(&request.host).is_some();
+    // Many applications answer any path with 200, so the request must not fall to a rule such as `/`.
+    let names_path = service.route.path.contains(path.path().split('/').nth(1).unwrap_or_default());
+    let is_public = service.guards.iter().all(|guard| !guard.settings.access.authenticates());
+    if !(names_path && is_public && (is_shared_by_owner || service.namespace == context.target.namespace)) {
+        return Err(NOT_ROUTED);
+    }
+    service.guards.iter().try_for_each(|guard| guard.check_client(original.client.connection.client))?;
+    *path = rewrite::upstream_path(&request, &decoded_path, service, regex).await.map_err(|_| FAILED)?;
+    filters::apply_to_request(&service.filters, &mut request, path).map_err(|_| FAILED)?;
+    if let Some(host) = &service.settings.upstream_host {
+        headers::set(&mut request.head.headers, HOST, host)?;
+    }
+    *headers = request.head.headers;
+    Ok(service)
+}
+
 fn headers_for_service(url: &AuthUrl, request: &ClientRequest<'_>) -> Result<HeaderMap, ErrorResponse> {
     let mut map = request.head.headers.clone();
     headers::strip_hop_by_hop(&mut map);
     map.remove(CONTENT_LENGTH);
     let default_port = if url.tls { 443 } else { 80 };
     let host = if url.port == default_port { url.host.to_string() } else { format!("{}:{}", url.host, url.port) };
-    headers::set(&mut map, HOST, &host)?;
+    headers::set(&mut map, HOST, if url.is_on_requested_host() { request.authority() } else { &host })?;
     let (method, path, original_url) = (request.head.method.as_str(), request.path_and_query(), request.url());
     // Services read the request from different headers, so a client must not be able to supply any of them.
     for (name, value) in [

@@ -5,11 +5,14 @@ mod external;
 mod rate_limit;
 
 pub(crate) use basic::Passwords;
+pub(crate) use external::AUTH_TIMEOUT;
 pub(crate) use rate_limit::RateLimiter;
 
 use crate::forward::Upstream;
+use crate::headers::ClientInfo;
 use crate::proxy::ErrorResponse;
 use crate::request::ClientRequest;
+use crate::routes::Table;
 use crate::target::Target;
 use http::StatusCode;
 use kybern_api::ingress::{Settings, ranges_contain};
@@ -22,6 +25,16 @@ pub(crate) const NOT_APPLICABLE: ErrorResponse = ErrorResponse::new(
     "an access rule cannot be applied; see the events of the Ingress or route",
 );
 
+/// The means to reach the authentication services for one request.
+pub(crate) struct AuthContext<'a> {
+    pub(crate) upstream: &'a Upstream,
+    pub(crate) table: &'a Table,
+    /// The connection on which the request has arrived.
+    pub(crate) peer: &'a ClientInfo,
+    /// The protected target.
+    pub(crate) target: &'a Target,
+}
+
 /// The access rules of one object, with all that is needed to check them.
 #[derive(Debug)]
 pub(crate) struct Guard {
@@ -29,7 +42,7 @@ pub(crate) struct Guard {
     pub(crate) limiter: Arc<RateLimiter>,
     /// None if the Secret is missing.
     pub(crate) passwords: Option<Arc<Passwords>>,
-    /// None if the object may not use its authentication service.
+    /// None if the object may not use its authentication service, or if that is on the requested host.
     pub(crate) auth_service: Option<Target>,
 }
 
@@ -37,7 +50,8 @@ impl Guard {
     /// Checks the source ranges, and counts a request or connection against the rate limits.
     pub(crate) fn check_client(&self, client: IpAddr) -> Result<(), ErrorResponse> {
         let rules = &self.settings.access;
-        if self.settings.denies_all || (rules.auth_url.is_some() && self.auth_service.is_none()) {
+        let needs_service = rules.auth_url.as_ref().is_some_and(|url| !url.is_on_requested_host());
+        if self.settings.denies_all || (needs_service && self.auth_service.is_none()) {
             return Err(NOT_APPLICABLE);
         }
         let is_allowed = rules.allowed_sources.is_empty()
@@ -57,7 +71,7 @@ impl Guard {
     pub(crate) async fn authenticate(
         &self,
         request: &mut ClientRequest<'_>,
-        upstream: &Upstream,
+        context: &AuthContext<'_>,
         hides_password: bool,
     ) -> Result<(), ErrorResponse> {
         let rules = &self.settings.access;
@@ -73,7 +87,6 @@ impl Guard {
             }
         }
         let Some(url) = &rules.auth_url else { return Ok(()) };
-        let service = self.auth_service.as_ref().ok_or(NOT_APPLICABLE)?;
-        external::authenticate(rules, url, service, request, upstream, hides_password).await
+        external::authenticate(rules, url, self.auth_service.as_ref(), request, context, hides_password).await
     }
 }

@@ -1,22 +1,26 @@
-//! Builds the Gateways' part of the routing table from their [`Model`].
+//! Builds the Gateways' part of the routing table from their [`Model`]. After a change to routes, the model has only
+//! the [affected ones](super::changes), and the table inherits the others.
 
+use super::changes::Snapshot;
 use super::filters::{Filter, Mirror};
 use super::matching::RequestMatcher;
 use super::retry::RetryPolicy;
+use super::route_index::{ListenerKey, RouteEntry, RouteIndex, RouteKey, RoutesByHost};
 use super::{GatewayPort, GatewayTable, GatewayWatches, Listener, Route, Rule, server_tls};
 use crate::access::Guard;
 use crate::backend_tls::{BackendNames, BackendTls, SYSTEM_ROOTS};
 use crate::listeners::{Config, PortRole};
 use crate::metrics::RouteLabels;
-use crate::path::normalize;
+use crate::path::normalize_prefix;
 use crate::proxy::ErrorResponse;
 use crate::resolver::{Resolver, WeakCache, identity_of};
+use crate::secrets::TablePart;
 use crate::target::{Sampler, Target};
 use http::StatusCode;
 use kybern_api::ingress::gateway::GROUP;
-use kybern_api::ingress::{PathRegex, Port, Protocol, Settings};
+use kybern_api::ingress::{AccessRules, PathRegex, Port, Protocol, Settings};
 use kybern_api::object::Object;
-use kybern_client::store::{NamespacedName, Store};
+use kybern_client::store::{Item, NamespacedName, Store};
 use kybern_gateway::objects::{Header, Parsed};
 use kybern_gateway::service::{self, ServiceInfo};
 use kybern_gateway::{self as model, Cluster, Gateway, Model, Policy, PortProtocol, ca_bundle, hostname, spec};
@@ -45,8 +49,11 @@ type ServerTlsKey = (Vec<usize>, Option<(usize, bool)>, bool);
 
 #[derive(Default)]
 pub(crate) struct GatewayCaches {
-    /// The Services that the table depends on, including missing ones. A change must remove the entry.
-    pub(crate) services: HashMap<NamespacedName, Option<Arc<ServiceInfo>>>,
+    /// The Services that the table depends on, including missing ones.
+    services: HashMap<NamespacedName, Option<Arc<ServiceInfo>>>,
+    changed_services: HashSet<NamespacedName>,
+    /// The objects from which the last table was built.
+    snapshot: Option<Snapshot>,
     regexes: WeakCache<String, PathRegex>,
     server_tls: WeakCache<ServerTlsKey, ServerConfig>,
     /// By whether the route is for gRPC, and by timeout.
@@ -55,18 +62,49 @@ pub(crate) struct GatewayCaches {
     mirror_permits: WeakCache<SmolStr, Semaphore>,
 }
 
-/// Builds the table for a node with these addresses.
+impl GatewayCaches {
+    /// Notes that a Service has changed. Returns true if the table depends on it.
+    pub(crate) fn invalidate_service(&mut self, name: &NamespacedName) -> bool {
+        let is_referenced = self.services.remove(name).is_some();
+        self.changed_services.extend(is_referenced.then(|| name.clone()));
+        is_referenced
+    }
+}
+
+/// Builds the table for a node with these addresses. `previous` is the last result, unless something other than the
+/// watched objects and the backends' Services has changed. Returns None if it is still correct.
 pub(crate) fn build(
     watches: &GatewayWatches,
     resolver: &mut Resolver,
     config: Config,
     node_ips: &[IpAddr],
-) -> GatewayTable {
-    let previous_services = std::mem::take(&mut resolver.gateway.services);
-    let mut builder =
-        Builder { resolver, namespaces: watches.namespaces.store(), previous_services, routes: HashMap::new() };
-    let stores = watches.stores();
-    let model = Model::new(&Vec::from_iter(stores.iter().flat_map(Store::iter)), &mut builder);
+    previous: Option<&GatewayTable>,
+) -> Option<GatewayTable> {
+    let (snapshot, services) = (watches.snapshot(), std::mem::take(&mut resolver.gateway.changed_services));
+    let changed =
+        previous.and(resolver.gateway.snapshot.take()).and_then(|old| snapshot.changed_routes(&old, &services));
+    let mut build_with = |routes: Vec<&Item>, inherited| {
+        let items = Vec::from_iter(snapshot.items(false).chain(routes));
+        build_table(Builder::new(resolver, &snapshot, &items, inherited), &items, config, node_ips)
+    };
+    let table = if changed.as_ref().is_some_and(|routes| routes.is_empty()) {
+        None
+    } else {
+        let updated = previous.zip(changed.as_ref()).and_then(|(previous, changed)| {
+            let mut index = previous.routes.clone();
+            changed.keys().for_each(|key| index.remove(key));
+            build_with(changed.values().flatten().copied().collect(), Some(index))
+        });
+        updated.or_else(|| build_with(snapshot.items(true).collect(), None))
+    };
+    drop(changed);
+    resolver.gateway.snapshot = Some(snapshot);
+    table
+}
+
+/// Returns None if routes are inherited, but a listener is new and so would lack them.
+fn build_table(mut builder: Builder<'_>, items: &[&Item], config: Config, node_ips: &[IpAddr]) -> Option<GatewayTable> {
+    let model = Model::new(items, &mut builder);
     let mut table = GatewayTable::default();
     for gateway in &model.gateways {
         let Ok(addresses) = gateway.addresses(&mut builder) else { continue };
@@ -101,8 +139,7 @@ pub(crate) fn build(
             }
         }
     }
-    table.routes = builder.routes.into_values().collect();
-    table
+    Some(GatewayTable { routes: builder.finish(&model)?, ..table })
 }
 
 struct Builder<'r> {
@@ -111,6 +148,10 @@ struct Builder<'r> {
     previous_services: HashMap<NamespacedName, Option<Arc<ServiceInfo>>>,
     /// By the route's index and its parent. The listeners of one parent share a route.
     routes: HashMap<(usize, *const Header), Arc<Route>>,
+    keys: HashMap<*const Header, Arc<RouteKey>>,
+    index: RouteIndex,
+    /// The routes that are not in the model, or None if it has all.
+    inherited: Option<HashMap<ListenerKey, RoutesByHost>>,
 }
 
 /// A route on one Gateway.
@@ -153,7 +194,56 @@ impl Cluster for Builder<'_> {
     }
 }
 
-impl Builder<'_> {
+impl<'r> Builder<'r> {
+    fn new(resolver: &'r mut Resolver, snapshot: &Snapshot, items: &[&Item], mut index: Option<RouteIndex>) -> Self {
+        resolver.start_reading(TablePart::Gateways, index.is_none());
+        let previous_services =
+            if index.is_none() { std::mem::take(&mut resolver.gateway.services) } else { HashMap::new() };
+        let keys = items.iter().filter_map(|item| {
+            Some((std::ptr::from_ref(&item.extract::<Parsed<spec::Route>>()?.header), Arc::new(RouteKey::of(item)?)))
+        });
+        Self {
+            resolver,
+            namespaces: snapshot.namespaces.clone(),
+            previous_services,
+            routes: HashMap::new(),
+            keys: keys.collect(),
+            inherited: index.as_mut().map(|index| std::mem::take(&mut index.by_listener)),
+            index: index.unwrap_or_default(),
+        }
+    }
+
+    fn key(&self, route: &model::Route<'_>) -> Arc<RouteKey> {
+        self.keys[&std::ptr::from_ref(&route.object.header)].clone()
+    }
+
+    fn finish(mut self, model: &Model<'_>) -> Option<RouteIndex> {
+        if self.inherited.as_ref().is_some_and(|old| self.index.by_listener.keys().any(|key| !old.contains_key(key))) {
+            return None;
+        }
+        let mut entries = HashMap::<usize, RouteEntry>::new();
+        for gateway in &model.gateways {
+            let namespace = &gateway.object.header.name.namespace;
+            for (index, hosts) in gateway.listeners.iter().flat_map(|listener| &listener.routes) {
+                let hosts = hosts.iter().map(|host| (SmolStr::new(hostname::key(host)), namespace.clone()));
+                entries.entry(*index).or_default().hosts.extend(hosts);
+            }
+        }
+        self.routes.drain().for_each(|((index, _), route)| entries.entry(index).or_default().routes.push(route));
+        for (index, entry) in entries {
+            let key = self.key(&model.routes[index]);
+            self.index.insert(key, entry);
+        }
+        Some(self.index)
+    }
+
+    fn source_ranges(&mut self, gateway: &Gateway<'_>) -> Option<Arc<Guard>> {
+        let access = AccessRules { allowed_sources: gateway.source_ranges(self)?, ..AccessRules::default() };
+        let settings =
+            Arc::new(Settings { denies_all: access.allowed_sources.is_empty(), access, ..Settings::default() });
+        self.resolver.guard("Service", &gateway.object.header.name, &settings)
+    }
+
     fn port(
         &mut self,
         model: &Model<'_>,
@@ -165,11 +255,12 @@ impl Builder<'_> {
         let listeners =
             on_port.filter_map(|own| self.listener(model, gateway, own)).map(|own| (own.key.clone(), own)).collect();
         let Header { name: NamespacedName { namespace, name }, uid, .. } = &gateway.object.header;
+        let own_hosts = gateway.object.spec.listeners.iter().map(|own| own.hostname.clone()).collect();
+        let source_ranges = self.source_ranges(gateway);
         let gateway = json!({
             "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "namespace": namespace, "name": name, "uid": uid,
         });
-        let entrusted_hosts = if is_shared { hosts_entrusted_to(namespace, model) } else { HashMap::new() };
-        GatewayPort { gateway, protocol, is_shared, entrusted_hosts, listeners }
+        GatewayPort { gateway, protocol, is_shared, namespace: namespace.clone(), own_hosts, source_ranges, listeners }
     }
 
     fn listener(
@@ -184,18 +275,34 @@ impl Builder<'_> {
             None => None,
         };
         let set = Some(listener.owner).filter(|owner| owner.kind.name == "ListenerSet");
-        let guards =
+        let mut guards =
             Vec::from_iter([&gateway.object.header].into_iter().chain(set).filter_map(|owner| self.guard(owner)));
-        let mut routes = HashMap::<SmolStr, Vec<Arc<Route>>>::with_capacity(listener.routes.len());
+        // Datagrams have no forwarded address, so their client is the peer.
+        if listener.protocol == PortProtocol::Udp {
+            guards.extend(self.source_ranges(gateway));
+        }
+        let (owner, spec) = (listener.owner, listener.spec);
+        let own_key = (owner.kind.name, owner.name.clone(), spec.port, listener.protocol, spec.hostname.clone());
+        let mut routes = self.inherited.as_ref().and_then(|old| old.get(&own_key)).cloned().unwrap_or_default();
         for (index, hosts) in &listener.routes {
             let key = (*index, std::ptr::from_ref(listener.owner));
             let route = self.routes.get(&key).cloned().unwrap_or_else(|| {
                 Arc::new(self.route(RouteContext { model, gateway, route: &model.routes[*index] }, guards.clone()))
             });
-            hosts.iter().for_each(|host| routes.entry(hostname::key(host).into()).or_default().push(route.clone()));
+            for host in hosts {
+                let list = routes.entry(hostname::key(host).into()).or_default();
+                list.insert(list.partition_point(|other| other.key < route.key), route.clone());
+            }
             self.routes.insert(key, route);
         }
-        Some(Listener { key: hostname::key(&listener.spec.hostname).into(), is_http, tls, routes })
+        self.index.by_listener.insert(own_key, routes.clone());
+        Some(Listener {
+            key: hostname::key(&spec.hostname).into(),
+            is_http,
+            tls,
+            namespace: owner.name.namespace.clone(),
+            routes,
+        })
     }
 
     fn guard(&mut self, owner: &Header) -> Option<Arc<Guard>> {
@@ -230,7 +337,10 @@ impl Builder<'_> {
     fn route(&mut self, context: RouteContext<'_>, mut guards: Vec<Arc<Guard>>) -> Route {
         let Parsed { header, spec } = context.route.object;
         guards.extend(self.guard(header));
-        Route { rules: spec.rules.iter().map(|rule| self.rule(context, rule, &guards)).collect() }
+        Route {
+            key: self.key(context.route),
+            rules: spec.rules.iter().map(|rule| self.rule(context, rule, &guards)).collect(),
+        }
     }
 
     fn rule(&mut self, context: RouteContext<'_>, rule: &spec::Rule, guards: &[Arc<Guard>]) -> Rule {
@@ -317,7 +427,7 @@ impl Builder<'_> {
         if context.route.invalid.is_some() || !specs.iter().all(spec::Filter::is_supported) {
             return vec![Filter::Unsupported(INVALID_RULE)];
         }
-        let prefix = || normalize(first_path(rule)).trim_end_matches('/').len();
+        let prefix = || normalize_prefix(first_path(rule)).len();
         let mut filters = Vec::new();
         for spec in specs {
             filters.extend(spec.request_header_modifier.clone().map(Filter::RequestHeaders));
@@ -346,20 +456,6 @@ impl Builder<'_> {
                 .get_or_create(namespace, || Semaphore::new(MAX_MIRRORED_REQUESTS)),
         }
     }
-}
-
-/// Returns, for each namespace, the keys of the hosts that its routes have on the Gateways in `namespace`. All their
-/// listeners count, so that one route on port 80 can redirect the hosts that tenants have on port 443.
-fn hosts_entrusted_to(namespace: &SmolStr, model: &Model<'_>) -> HashMap<SmolStr, HashSet<SmolStr>> {
-    let mut keys = HashMap::<SmolStr, HashSet<SmolStr>>::new();
-    // The empty key matches all hosts.
-    keys.entry(namespace.clone()).or_default().insert(SmolStr::default());
-    let gateways = model.gateways.iter().filter(|gateway| gateway.object.header.name.namespace == *namespace);
-    for (index, hosts) in gateways.flat_map(|gateway| &gateway.listeners).flat_map(|listener| &listener.routes) {
-        let owner = model.routes[*index].object.header.name.namespace.clone();
-        keys.entry(owner).or_default().extend(hosts.iter().map(|host| SmolStr::new(hostname::key(host))));
-    }
-    keys
 }
 
 fn first_path(rule: &spec::Rule) -> &str {

@@ -4,17 +4,19 @@
 //! then the [more specific match](matching), then the older route.
 
 mod build;
+mod changes;
 pub(crate) mod filters;
 mod matching;
 pub(crate) mod retry;
+mod route_index;
 mod server_tls;
 mod watches;
 
 pub(crate) use build::{GatewayCaches, build};
 pub(crate) use watches::GatewayWatches;
 
+use crate::access::Guard;
 use crate::listeners::PortRole;
-use crate::metrics::RouteLabels;
 use crate::proxy::{ErrorResponse, MISDIRECTED};
 use crate::request::ClientRequest;
 use crate::target::{Sampler, Target};
@@ -22,7 +24,8 @@ use http::StatusCode;
 use kybern_gateway::PortProtocol;
 use kybern_gateway::hostname::lookup_keys;
 use kybern_json::Value;
-use matching::RequestMatcher;
+use matching::{MatchInput, RequestMatcher};
+use route_index::{RouteIndex, RouteKey, RoutesByHost};
 use rustls::ServerConfig;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
@@ -40,12 +43,14 @@ pub(crate) struct GatewayTable {
     pub(crate) sockets: HashSet<(SocketAddr, PortRole)>,
     /// The addresses that Gateways have from pools. Ingresses are not served on them.
     pub(crate) pool_addresses: HashSet<IpAddr>,
-    routes: Vec<Arc<Route>>,
+    pub(crate) routes: RouteIndex,
 }
 
 impl GatewayTable {
-    pub(crate) fn route_labels(&self) -> impl Iterator<Item = &RouteLabels> {
-        self.routes.iter().flat_map(|route| &route.rules).flat_map(Rule::targets).map(|target| &target.route)
+    /// Returns true if the namespace that owns a host lets a shared port serve it. All listeners of all Gateways in the
+    /// port's namespace count, so that one route on port 80 can redirect the hosts that tenants have on port 443.
+    pub(crate) fn may_serve(&self, port: &GatewayPort, host: &str, owner: &str) -> bool {
+        port.namespace == owner || lookup_keys(host).any(|key| self.routes.is_attached(key, owner, &port.namespace))
     }
 }
 
@@ -57,8 +62,11 @@ pub(crate) struct GatewayPort {
     pub(crate) protocol: PortProtocol,
     /// True if Ingresses are served on the same addresses and port.
     pub(crate) is_shared: bool,
-    /// On a shared port, the keys of the host names that each namespace lets the Gateway serve.
-    entrusted_hosts: HashMap<SmolStr, HashSet<SmolStr>>,
+    namespace: SmolStr,
+    /// The host names of the Gateway's own listeners, on all ports.
+    own_hosts: HashSet<SmolStr>,
+    /// The source ranges of the Gateway's Service.
+    source_ranges: Option<Arc<Guard>>,
     /// By the key of their host name.
     listeners: HashMap<SmolStr, Listener>,
 }
@@ -70,12 +78,14 @@ pub(crate) struct Listener {
     pub(crate) is_http: bool,
     /// Present if the listener terminates TLS.
     pub(crate) tls: Option<Arc<ServerConfig>>,
-    /// By the key of their host name, oldest first.
-    routes: HashMap<SmolStr, Vec<Arc<Route>>>,
+    /// The namespace of its Gateway or ListenerSet.
+    namespace: SmolStr,
+    routes: RoutesByHost,
 }
 
 #[derive(Debug)]
 struct Route {
+    key: Arc<RouteKey>,
     rules: Box<[Rule]>,
 }
 
@@ -102,47 +112,104 @@ impl Rule {
     }
 }
 
-impl GatewayPort {
-    /// Returns true if the namespace that owns a host lets this shared port serve it.
-    pub(crate) fn may_serve(&self, host: &str, owner: &str) -> bool {
-        self.entrusted_hosts.get(owner).is_some_and(|keys| lookup_keys(host).any(|key| keys.contains(key)))
+impl Listener {
+    fn first_rule(&self, host: &str) -> Option<&Rule> {
+        lookup_keys(host).find_map(|key| self.routes.get(key))?.first()?.rules.first()
     }
 
-    pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
-        lookup_keys(host).find_map(|key| self.listeners.get(key))
+    fn has_route_of(&self, namespace: &str, host: &str) -> bool {
+        lookup_keys(host)
+            .filter_map(|key| self.routes.get(key))
+            .flatten()
+            .any(|own| own.key.name.namespace == namespace)
+    }
+}
+
+impl GatewayPort {
+    pub(crate) fn view<'a>(&'a self, peer: IpAddr, owner: Option<&'a SmolStr>) -> PortView<'a> {
+        PortView { port: self, peer, owner }
+    }
+
+    /// Returns the listeners that match a host, the most specific one first.
+    fn listeners_for(&self, host: &str) -> impl Iterator<Item = &Listener> {
+        lookup_keys(host).filter_map(|key| self.listeners.get(key))
+    }
+
+    pub(crate) fn has_https_listener(&self, host: &str) -> bool {
+        self.listeners_for(host).next().is_some_and(|listener| listener.is_http && listener.tls.is_some())
     }
 
     /// Returns the rule for connections and datagrams: that of the oldest route with the most specific host name.
     pub(crate) fn first_rule(&self, host: &str) -> Option<&Rule> {
-        let listener = self.listener(host)?;
-        lookup_keys(host).find_map(|key| listener.routes.get(key))?.first()?.rules.first()
+        self.listeners_for(host).next()?.first_rule(host)
+    }
+
+    /// Returns false if a ListenerSet would take a host from the namespace that owns it.
+    fn may_listen(&self, listener: &Listener, host: &str, owner: &str) -> bool {
+        let is_used_by_gateway = || {
+            self.own_hosts.contains(host)
+                || self.listeners_for(host).any(|own| own.namespace == self.namespace && own.routes.contains_key(host))
+        };
+        listener.namespace == self.namespace
+            || listener.namespace == owner
+            || listener.has_route_of(owner, host)
+            || (self.namespace == owner && !is_used_by_gateway())
+    }
+}
+
+/// A port as one peer may use it for one host.
+#[derive(Clone, Copy)]
+pub(crate) struct PortView<'a> {
+    port: &'a GatewayPort,
+    peer: IpAddr,
+    /// On a shared port, the namespace that owns the host.
+    owner: Option<&'a SmolStr>,
+}
+
+impl<'a> PortView<'a> {
+    fn find_listener(self, host: &str) -> Result<&'a Listener, ErrorResponse> {
+        self.port.source_ranges.iter().try_for_each(|ranges| ranges.check_client(self.peer))?;
+        let mut listeners = self.port.listeners_for(host);
+        listeners.find(|own| self.owner.is_none_or(|owner| self.port.may_listen(own, host, owner))).ok_or(NO_ROUTE)
+    }
+
+    pub(crate) fn listener(self, host: &str) -> Option<&'a Listener> {
+        self.find_listener(host).ok()
+    }
+
+    /// See [`GatewayPort::first_rule`].
+    pub(crate) fn first_rule(self, host: &str) -> Option<&'a Rule> {
+        self.listener(host)?.first_rule(host)
     }
 
     /// Returns a request's target. `tls_listener` is the key of the listener that has made the TLS handshake.
-    pub(crate) fn route(
-        &self,
+    pub(crate) async fn route(
+        self,
         request: &ClientRequest<'_>,
-        decoded_path: &str,
+        decoded_path: &[u8],
         tls_listener: Option<&SmolStr>,
-    ) -> Result<&Target, ErrorResponse> {
-        let listener = self.listener(&request.host).ok_or(NO_ROUTE)?;
+    ) -> Result<&'a Target, ErrorResponse> {
+        let listener = self.find_listener(&request.host)?;
         if !listener.is_http || tls_listener != listener.tls.as_ref().map(|_| &listener.key) {
             return Err(MISDIRECTED);
         }
-        let mut regex_cost = 0;
-        for routes in lookup_keys(&request.host).filter_map(|key| listener.routes.get(key)) {
+        let mut input = MatchInput::new(request, decoded_path);
+        for key in lookup_keys(&request.host) {
+            let Some(routes) = listener.routes.get(key) else { continue };
             let mut best: Option<(&RequestMatcher, &Rule)> = None;
-            for rule in routes.iter().flat_map(|route| &route.rules) {
-                for matcher in &rule.matchers {
-                    if best.is_none_or(|(best, _)| matcher.rank > best.rank)
-                        && matcher.matches(request, decoded_path, &mut regex_cost)?
-                    {
-                        best = Some((matcher, rule));
+            for route in routes {
+                for rule in &route.rules {
+                    for matcher in &rule.matchers {
+                        if best.is_none_or(|(best, _)| matcher.rank > best.rank)
+                            && input.matches(&route.key.name.namespace, matcher).await?
+                        {
+                            best = Some((matcher, rule));
+                        }
                     }
                 }
             }
             if let Some((_, rule)) = best {
-                return Ok(rule.next_target());
+                return Ok(&**rule.next_target());
             }
         }
         Err(NO_ROUTE)

@@ -1,9 +1,9 @@
 //! The informers for Gateway API. They run only while a Gateway has a Service, so other clusters do not pay for them.
 
+use super::changes::Snapshot;
 use crate::controller::notify_on_change;
 use kybern_api::error::Reason;
 use kybern_client::informer::Informer;
-use kybern_client::store::Store;
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_gateway::objects::{KINDS, affects_routing};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct GatewayWatches {
     kinds: Vec<Arc<Informer>>,
-    pub(super) namespaces: Arc<Informer>,
+    namespaces: Arc<Informer>,
     is_synced: Arc<AtomicBool>,
     _guard: DropGuard,
 }
@@ -45,12 +45,16 @@ impl GatewayWatches {
     }
 
     /// Returns all objects, or none until all kinds have been listed. A route must not serve without its policy.
-    pub(super) fn stores(&self) -> Vec<Store> {
-        if self.is_synced.load(Ordering::Acquire) {
-            self.kinds.iter().map(|informer| informer.store()).collect()
-        } else {
-            Vec::new()
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let kinds = if self.is_synced() { self.kinds.as_slice() } else { &[] };
+        Snapshot {
+            stores: kinds.iter().map(|informer| informer.store()).collect(),
+            namespaces: self.namespaces.store(),
         }
+    }
+
+    pub(crate) fn is_synced(&self) -> bool {
+        self.is_synced.load(Ordering::Acquire)
     }
 }
 

@@ -184,3 +184,15 @@ async fn a_host_follows_the_record_of_its_owner() {
     cluster.patch("configmaps", "kube-system", "kybern-ingress-hosts", moved).await;
     cluster.wait_for_status(403).await;
 }
+
+#[test]
+fn a_certificate_of_version_1_is_accepted() {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    let (mut secret, der) = certificate("a.example.com");
+    let mut der = der.to_vec();
+    let version = der.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).expect("a version") + 4;
+    der[version] = 0;
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(&der));
+    secret["data"]["tls.crt"] = BASE64_STANDARD.encode(pem).into();
+    assert_eq!(crate::support::certified_key(&secret).cert[0].to_vec(), der);
+}

@@ -53,7 +53,7 @@ async fn rejected_requests_receive_an_error_response() {
     let unknown_host = Request::get("/").header("host", "b.example.com").body(Full::default()).unwrap();
     assert_eq!(status(unknown_host).await, 404);
     assert_eq!(status(get("/none")).await, 503);
-    for path in ["/a/../b", "/a/%2e%2E/b", "/."] {
+    for path in ["/a/../b", "/a/%2e%2E/b", "/.."] {
         assert_eq!(status(get(path)).await, 400, "{path}");
     }
     let two_hosts = Request::get("/").header("host", "a.example.com").header("host", "b.example.com");

@@ -42,10 +42,16 @@ fn ingress(position: usize, ingress_json: &Value) -> Ingress {
     ingress
 }
 
+fn find<'a>(table: &'a Table, host: &str, path: &str) -> RouteMatch<'a> {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    runtime.block_on(table.find(host, path.as_bytes()))
+}
+
 fn destination(table: &Table, backend_names: &HashMap<*const Backend, String>, host: &str, path: &str) -> String {
-    match table.find(host, path) {
+    match find(table, host, path) {
         RouteMatch::NotFound => "404".to_owned(),
         RouteMatch::NoService => "503".to_owned(),
+        RouteMatch::Ambiguous => "400".to_owned(),
         RouteMatch::PathTooLong => "414".to_owned(),
         RouteMatch::Target(target, _) if target.settings.denies_all => "403".to_owned(),
         RouteMatch::Target(target, _) => backend_names[&Arc::as_ptr(&target.backend)].clone(),
@@ -80,7 +86,7 @@ fn check(case: &Case) {
     let (new_record, _) = owners.to_record();
     let next_owners = HostOwners::new(Some(&new_record), ingresses.iter().flat_map(Ingress::host_claims));
     assert_eq!(next_owners.to_record().0, new_record, "{}: recording the owners changes them", case.name);
-    let mut ownership = RuleOwnership::new(&owners);
+    let mut ownership = RuleOwnership::new(&owners, &Vec::from_iter(&ingresses));
     let refused: BTreeMap<String, Vec<String>> = ingresses
         .iter()
         .map(|i| (i.key(), ownership.assign(i).conflicts))
@@ -131,13 +137,36 @@ fn regular_expressions_are_limited_for_each_namespace_and_compiled_once() {
     let patterns: Vec<String> = (0..1500).map(|n| format!(r"/{n}/\w")).collect();
     let old = regex_table(&["a"], &patterns, &Table::default());
     let new = regex_table(&["a", "b"], &patterns, &old);
-    let regex = |table: &Table, host: &str, n: usize| match table.find(host, &format!("/{n}/x")) {
-        RouteMatch::Target(_, regex) => regex.map(std::ptr::from_ref),
+    let regex = |table: &Table, host: &str, n: usize| match find(table, host, &format!("/{n}/x")) {
+        RouteMatch::Target(_, regex) => regex.map(Arc::as_ptr),
         _ => None,
     };
     let last = MAX_REGEXES_PER_NAMESPACE - 1;
     assert!(regex(&old, "a.test", last).is_some() && regex(&old, "a.test", last + 1).is_none());
     assert_eq!(regex(&new, "a.test", last), regex(&old, "a.test", last));
     assert!(regex(&new, "b.test", last).is_some(), "each namespace has its own quota");
-    assert!(matches!(new.find("a.test", &"/a".repeat(30_000)), RouteMatch::PathTooLong));
+    let slow = regex_table(&["a"], &["/(?:.*a){100}z".to_owned()], &new);
+    assert!(matches!(find(&slow, "a.test", &"/aa".repeat(30_000)), RouteMatch::PathTooLong));
+}
+
+#[test]
+fn only_the_hosts_of_a_changed_ingress_are_built_again() {
+    let for_host = |host: &str| {
+        let mut object = support::ingress(Value::Null, &[("/", "web")]);
+        object["spec"]["rules"][0]["host"] = host.into();
+        support::decode_ingress(&object)
+    };
+    let mut built = Vec::new();
+    let mut build = |ingresses: &[&Ingress], previous: &Table| {
+        let owners = HostOwners::new(None, ingresses.iter().flat_map(|ingress| ingress.host_claims()));
+        Table::new(ingresses, owners, previous, |ingress, _| {
+            built.push(ingress.rules[0].host.to_string());
+            Target::default()
+        })
+    };
+    let (a, b) = (for_host("a"), for_host("b"));
+    let first = build(&[&a], &Table::default());
+    let second = build(&[&a, &b], &first);
+    build(&[&for_host("a"), &b], &second);
+    assert_eq!(built, ["a", "b", "a"]);
 }

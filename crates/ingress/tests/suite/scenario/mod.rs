@@ -122,6 +122,26 @@ async fn ingress_access() {
 }
 
 #[tokio::test]
+async fn ingress_paths() {
+    run_file("ingress-paths").await;
+}
+
+#[tokio::test]
+async fn ingress_hosts() {
+    run_file("ingress-hosts").await;
+}
+
+#[tokio::test]
+async fn logins() {
+    run_file("logins").await;
+}
+
+#[tokio::test]
+async fn gateway_sharing() {
+    run_file("gateway-sharing").await;
+}
+
+#[tokio::test]
 async fn ingress_traffic() {
     run_file("ingress-traffic").await;
 }

@@ -1,0 +1,311 @@
+//! The paths that Ingresses have on one host, in the order in which nginx would try them.
+
+use crate::access::NOT_APPLICABLE;
+use crate::canary::CanaryTarget;
+use crate::metrics::RouteLabels;
+use crate::path::{normalize, normalize_prefix};
+use crate::proxy::ErrorResponse;
+use crate::routes::RouteMatch;
+use crate::search::{Pattern, SearchBudget};
+use crate::target::{Sampler, Target};
+use kybern_api::ingress::{
+    Backend as ServiceRef, Ingress, Path, PathRegex, PathType, ProxyTls, RegexHosts, Settings, is_below, literal_start,
+};
+use smol_str::SmolStr;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// The accepted paths of one rule.
+pub(crate) struct HostRule<'a> {
+    pub(crate) ingress: &'a Ingress,
+    pub(crate) paths: Vec<&'a Path>,
+    /// On another namespace's host, the prefix that its owner shares.
+    pub(crate) shared_prefix: Option<&'a str>,
+}
+
+#[derive(Debug)]
+struct Route {
+    namespace: SmolStr,
+    pattern: Pattern,
+    shared_prefix: Option<Vec<u8>>,
+    protection: Protection,
+    target: Option<Arc<Target>>,
+}
+
+/// Tells which of a namespace's paths on the host refuse some clients.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Protection {
+    None,
+    ThisPath,
+    OtherPaths,
+}
+
+/// Routes are tried in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence<'a> {
+    length: Reverse<usize>,
+    /// ingress-nginx orders expressions of the same length by their text.
+    expression: Reverse<&'a str>,
+    /// True for the route with which `/a/` also matches `/a`.
+    is_without_slash: bool,
+    path_type: PathType,
+    /// Puts the text `/a/` before the text `/a`.
+    requires_slash: Reverse<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct HostRoutes {
+    /// The target for TLS connections that are not decrypted.
+    pub(crate) passthrough: Option<Arc<Target>>,
+    /// True if the host's counterpart with or without `www.` is redirected to it.
+    pub(crate) redirects_www: bool,
+    pub(crate) default_target: Option<Arc<Target>>,
+    routes: Vec<Route>,
+    /// For each rule: the settings, which identify the version of its Ingress, and whether it is a guest. Empty if the
+    /// routes also depend on Secrets or quotas.
+    sources: Vec<(Arc<Settings>, bool)>,
+}
+
+impl HostRoutes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.routes.is_empty() && self.default_target.is_none()
+    }
+
+    pub(crate) fn labels(&self) -> impl Iterator<Item = &RouteLabels> {
+        let targets = self.routes.iter().filter_map(|route| route.target.as_ref()).chain(&self.default_target);
+        targets.flat_map(|own| own.canary.get().map(|canary| &canary.target.route).into_iter().chain([&own.route]))
+    }
+
+    /// Returns the first route that matches. If the host has an `owner`, other namespaces have only shared paths.
+    pub(crate) async fn find(
+        &self,
+        owner: Option<&SmolStr>,
+        path: &[u8],
+    ) -> Result<Option<RouteMatch<'_>>, ErrorResponse> {
+        let mut budget = SearchBudget::default();
+        for Route { namespace, pattern, shared_prefix, protection, target } in &self.routes {
+            let is_allowed = match shared_prefix {
+                Some(prefix) => is_below(path, prefix),
+                None => owner.is_none_or(|owner| owner == namespace),
+            };
+            if !is_allowed {
+                continue;
+            }
+            let regex = if let Pattern::Regex(regex) = pattern { Some(regex) } else { None };
+            let mut is_match = budget.matches(namespace, pattern, path).await?;
+            // In nginx and many backends, `$` also matches before a final line feed, and `.` matches none. Neither
+            // reading may lead past an access rule.
+            match (regex.map(|_| protection), is_match, path) {
+                (Some(Protection::ThisPath), false, [line @ .., b'\n']) => {
+                    is_match = budget.matches(namespace, pattern, line).await?
+                }
+                (Some(Protection::OtherPaths), true, _) if path.contains(&b'\n') => {
+                    return Ok(Some(RouteMatch::Ambiguous));
+                }
+                _ => {}
+            }
+            if is_match {
+                return Ok(Some(target.as_ref().map_or(RouteMatch::NoService, |own| RouteMatch::Target(own, regex))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// An undecrypted connection reaches all paths of its Service, so it must pass the access rules of all of them.
+    fn guard_passthrough(&mut self) {
+        let Some(own) = self.passthrough.take() else { return };
+        let targets = self.routes.iter().filter_map(|route| route.target.as_ref());
+        let guards = targets
+            .filter(|target| target.namespace == own.namespace && target.route.service == own.route.service)
+            .flat_map(|target| &target.guards);
+        let mut seen = HashSet::new();
+        self.passthrough = Some(Arc::new(Target {
+            guards: guards.filter(|guard| seen.insert(Arc::as_ptr(&guard.settings))).cloned().collect(),
+            failure: own.failure.clone(),
+            ..Target::new(own.backend.clone(), own.settings.clone())
+        }));
+    }
+}
+
+/// The state that the hosts of one table share while it is built.
+pub(crate) struct HostBuilder<'a, 't> {
+    pub(crate) regex_hosts: RegexHosts<'a>,
+    /// The valid expressions within the quota, by namespace and text.
+    pub(crate) regexes: HashMap<(&'a str, &'a str), Arc<PathRegex>>,
+    /// The namespaces that have too many expressions.
+    pub(crate) over_quota: HashSet<&'a str>,
+    pub(crate) target_for: &'t mut dyn FnMut(&Ingress, &ServiceRef) -> Target,
+}
+
+impl HostBuilder<'_, '_> {
+    /// Returns the routes for the rules of a host, oldest first. Returns `previous` if the rules have not changed.
+    pub(crate) fn build(
+        &mut self,
+        host: &str,
+        rules: &[HostRule<'_>],
+        previous: Option<&Arc<HostRoutes>>,
+    ) -> Arc<HostRoutes> {
+        let is_reusable = rules.iter().all(|HostRule { ingress, .. }| {
+            ingress.settings.access.auth_secret.is_none()
+                && ingress.settings.proxy_tls == ProxyTls::default()
+                && !self.over_quota.contains(ingress.namespace.as_str())
+        });
+        let sources = || rules.iter().map(|rule| (&rule.ingress.settings, rule.shared_prefix.is_some()));
+        if let Some(previous) = previous.filter(|previous| is_reusable && previous.sources.len() == rules.len())
+            && sources().zip(&previous.sources).all(|(new, old)| Arc::ptr_eq(new.0, &old.0) && new.1 == old.1)
+        {
+            return previous.clone();
+        }
+        let sources = sources().filter(|_| is_reusable).map(|(settings, is_guest)| (settings.clone(), is_guest));
+        Arc::new(HostRoutes { sources: sources.collect(), ..self.routes(&host.into(), rules) })
+    }
+
+    fn routes(&mut self, host: &Arc<str>, rules: &[HostRule<'_>]) -> HostRoutes {
+        let (mut result, mut routes, mut main_paths) = (HostRoutes::default(), Vec::new(), HashMap::new());
+        let (canaries, mains): (Vec<_>, Vec<_>) = rules.iter().partition(|rule| rule.ingress.settings.canary.enabled);
+        let protected = mains.iter().filter(|rule| rule.ingress.settings.restricts_clients());
+        let protected: HashSet<&SmolStr> = protected.map(|rule| &rule.ingress.namespace).collect();
+        for rule in mains {
+            let (ingress, is_owner) = (rule.ingress, rule.shared_prefix.is_none());
+            if is_owner {
+                result.default_target = result.default_target.take().or_else(|| self.default_target(ingress));
+                result.redirects_www |= ingress.settings.redirects.from_to_www;
+            }
+            let protection = match ingress.settings.restricts_clients() {
+                true => Protection::ThisPath,
+                false if protected.contains(&ingress.namespace) => Protection::OtherPaths,
+                false => Protection::None,
+            };
+            let route = |pattern, target| {
+                let shared_prefix = rule.shared_prefix.map(normalize_prefix);
+                Route { namespace: ingress.namespace.clone(), pattern, shared_prefix, protection, target }
+            };
+            for &path in &rule.paths {
+                let (precedence, patterns) =
+                    (self.precedence(ingress, host, path), self.patterns(ingress, host, path, protection));
+                let has_regex = patterns.iter().any(|(_, pattern)| matches!(pattern, Pattern::Regex(_)));
+                let mut new_target = || {
+                    let service = path.backend.as_ref()?;
+                    Some(labelled((self.target_for)(ingress, service), ingress, service, host, &path.path))
+                };
+                let target = new_target().filter(|_| !patterns.is_empty()).map(Arc::new);
+                if is_owner && ingress.settings.ssl_passthrough && result.passthrough.is_none() {
+                    result.passthrough.clone_from(&target);
+                }
+                routes.extend(patterns.into_iter().map(|(order, pattern)| (order, route(pattern, target.clone()))));
+                main_paths.extend(target.map(|target| ((&ingress.namespace, &path.path), (ingress, target))));
+                // The path may be meant as a regular expression, so its requests must not pass to a shorter path.
+                // They cannot be forwarded either, because some may belong to a path with stricter rules.
+                if let Some(start) =
+                    literal_start(&path.path).filter(|_| !has_regex && protection == Protection::ThisPath)
+                {
+                    let target = new_target().map(|own| Arc::new(Target { failure: Some(NOT_APPLICABLE), ..own }));
+                    routes.push((precedence, route(Pattern::LooseStart(normalize(start).into_owned()), target)));
+                }
+            }
+        }
+        for rule in canaries {
+            for &path in &rule.paths {
+                if let (Some((main, target)), Some(service)) =
+                    (main_paths.get(&(&rule.ingress.namespace, &path.path)), &path.backend)
+                {
+                    target.canary.get_or_init(|| Box::new(self.canary(rule.ingress, service, main, &target.route)));
+                }
+            }
+        }
+        routes.sort_by_key(|(precedence, _)| *precedence);
+        result.routes.extend(routes.into_iter().map(|(_, route)| route));
+        result.routes.shrink_to_fit();
+        result.guard_passthrough();
+        result
+    }
+
+    fn precedence<'p>(&self, ingress: &Ingress, host: &str, path: &'p Path) -> Precedence<'p> {
+        let (length, expression) = match self.regex_hosts.contains(ingress, host) {
+            true => (normalize(&path.path).len(), path.path.as_str()),
+            false => (normalize_prefix(&path.path).len(), ""),
+        };
+        Precedence {
+            length: Reverse(length),
+            expression: Reverse(expression),
+            is_without_slash: false,
+            path_type: path.path_type,
+            requires_slash: Reverse(path.path_type == PathType::ImplementationSpecific && path.path.ends_with('/')),
+        }
+    }
+
+    /// Returns the patterns of a path. An expression that is invalid or over the quota has none, and the Ingress
+    /// controller reports it.
+    fn patterns<'p>(
+        &self,
+        ingress: &Ingress,
+        host: &str,
+        path: &'p Path,
+        protection: Protection,
+    ) -> Vec<(Precedence<'p>, Pattern)> {
+        let (text, prefix) = (normalize(&path.path).into_owned(), normalize_prefix(&path.path));
+        let (precedence, mut patterns) = (self.precedence(ingress, host, path), Vec::new());
+        let (is_regex, is_exact) = (self.regex_hosts.is_regex(ingress, host, path), path.path_type == PathType::Exact);
+        if is_regex && path.has_regex_syntax() {
+            patterns.extend(self.regex(ingress, &path.path).map(|regex| (precedence, Pattern::Regex(regex))));
+            // A path that has become an expression because of its neighbours also keeps its literal meaning.
+            if ingress.asks_for_regex(path) && !is_exact {
+                return patterns;
+            }
+        }
+        let has_slash = text != prefix;
+        let pattern = match path.path_type {
+            _ if is_regex => Pattern::LooseStart(text),
+            PathType::Exact => Pattern::Exact(text),
+            PathType::Prefix if !has_slash => Pattern::Segments(text),
+            _ => Pattern::Start(text),
+        };
+        patterns.push((precedence, pattern));
+        // Among expressions, nginx would give this request to a shorter path, which may be protected.
+        let may_bypass = protection == Protection::OtherPaths && self.regex_hosts.contains(ingress, host);
+        if has_slash && !is_exact && !prefix.is_empty() && !may_bypass {
+            let (length, expression) = (Reverse(prefix.len()), Reverse(""));
+            patterns.push((
+                Precedence { length, expression, is_without_slash: true, ..precedence },
+                Pattern::Exact(prefix),
+            ));
+        }
+        patterns
+    }
+
+    fn regex(&self, ingress: &Ingress, pattern: &str) -> Option<Arc<PathRegex>> {
+        self.regexes.get(&(ingress.namespace.as_str(), pattern)).cloned()
+    }
+
+    pub(crate) fn default_target(&mut self, ingress: &Ingress) -> Option<Arc<Target>> {
+        let service = ingress.default_backend.as_ref()?;
+        Some(Arc::new(labelled((self.target_for)(ingress, service), ingress, service, &"".into(), "")))
+    }
+
+    fn canary(&mut self, canary: &Ingress, service: &ServiceRef, main: &Ingress, route: &RouteLabels) -> CanaryTarget {
+        let mut target = labelled((self.target_for)(main, service), canary, service, &route.host, &route.path);
+        let settings = canary.settings.clone();
+        // Canaries often repeat the access rules of their Ingress, which are checked only once.
+        if settings.denies_all || settings.access != main.settings.access {
+            target.guards.extend((self.target_for)(canary, service).guards);
+        }
+        let header_pattern = settings.canary.header_pattern.as_deref().and_then(|text| self.regex(canary, text));
+        CanaryTarget {
+            target,
+            settings,
+            header_pattern: header_pattern.map(Pattern::Regex),
+            sampler: Sampler::default(),
+        }
+    }
+}
+
+fn labelled(target: Target, owner: &Ingress, service: &ServiceRef, host: &Arc<str>, path: &str) -> Target {
+    let route = RouteLabels {
+        ingress: owner.key().into(),
+        host: host.clone(),
+        path: path.into(),
+        service: service.service.as_str().into(),
+    };
+    Target { route, namespace: owner.namespace.clone(), service: Some(service.clone()), ..target }
+}
