@@ -7,6 +7,7 @@ mod access;
 mod client;
 mod fragments;
 mod generator;
+mod nginx;
 mod responses;
 mod rules;
 mod sequences;
@@ -33,11 +34,14 @@ pub(crate) struct CompareArgs {
     #[arg(default_value = "")]
     filter: String,
     /// Path of kube-apiserver
-    #[arg(long, value_name = "PATH")]
-    kube_apiserver: PathBuf,
+    #[arg(long, value_name = "PATH", required_unless_present_any = ["nginx"])]
+    kube_apiserver: Option<PathBuf>,
     /// Path of etcd [default: the one beside kube-apiserver, or else the one in PATH]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
+    /// Compare the Ingress proxy with this nginx instead; needs root and kubectl
+    #[arg(long, value_name = "PATH")]
+    nginx: Option<PathBuf>,
     /// Kybern program to compare [default: a new build]
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
@@ -85,11 +89,15 @@ struct Comparison {
 
 /// Runs the selected cases and prints the differences.
 pub(crate) fn run(args: CompareArgs) -> Result<()> {
+    if let Some(nginx) = &args.nginx {
+        return nginx::run(nginx, args.program, &args.filter, args.seed);
+    }
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let beside = Some(args.kube_apiserver.with_file_name("etcd")).filter(|path| path.is_file());
+        let kube_apiserver = args.kube_apiserver.clone().context("--kube-apiserver is required")?;
+        let beside = Some(kube_apiserver.with_file_name("etcd")).filter(|path| path.is_file());
         let etcd = args.etcd.clone().or(beside).unwrap_or_else(|| "etcd".into());
         let flags = [format!("--disable-admission-plugins={DISABLED_PLUGINS}"), "--allow-privileged".to_owned()];
-        let server = LocalServer::kubernetes(&args.kube_apiserver, &etcd, &std::env::temp_dir(), &flags).await?;
+        let server = LocalServer::kubernetes(&kube_apiserver, &etcd, &std::env::temp_dir(), &flags).await?;
         let mut reference = Client::new(server.api.clone());
         let version = reference.send(Request::new("GET", "/version", Value::Null)).await.body;
         let minor_version = version["gitVersion"].as_str().and_then(|version| minor_of(version.strip_prefix('v')?));
