@@ -297,7 +297,7 @@ impl Controller {
             true => self.gateway_services.insert(name),
             false => self.gateway_services.remove(&name),
         };
-        self.invalidate(false, is_for_gateway || has_new_role || has_new_addresses) || is_referenced
+        self.invalidate(false, is_for_gateway || has_new_role) || has_new_addresses || is_referenced
     }
 
     /// Updates the endpoints of a slice's Service. The table never depends on them, so this returns false.
@@ -430,7 +430,7 @@ impl Controller {
             Some(watches) => gateway::build(watches, &mut self.resolver, self.config, &node_ips, previous),
             None => Some(GatewayTable::default()),
         };
-        let Some(gateways) = updated else { return };
+        let gateways = updated.unwrap_or_else(|| GatewayTable::clone(&table.gateways));
         // A pool may overlap with the nodes' addresses, which must keep serving Ingresses.
         let pool_addresses =
             self.pool_addresses.values().flatten().filter(|ip| !node_ips.contains(ip)).copied().collect();

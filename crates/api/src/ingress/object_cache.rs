@@ -20,8 +20,8 @@ pub struct ObjectCache<T>(Mutex<HashMap<ListKey, Arc<DecodedList<T>>>>);
 struct DecodedList<T> {
     /// The revision of the resource's last change.
     revision: u64,
-    /// By namespace, name and revision.
-    by_version: HashMap<(SmolStr, SmolStr, u64), Option<Arc<T>>>,
+    /// By namespace, name, revision and size. A new schema changes a custom resource, but not its revision.
+    by_version: HashMap<(SmolStr, SmolStr, u64, usize), Option<Arc<T>>>,
     values: Arc<[Arc<T>]>,
 }
 
@@ -48,7 +48,8 @@ impl<T> ObjectCache<T> {
         }
         let mut by_version = HashMap::new();
         for object in objects.list(group, plural, namespace) {
-            let version = (object.metadata.namespace.clone(), object.metadata.name.clone(), object.revision);
+            let version =
+                (object.metadata.namespace.clone(), object.metadata.name.clone(), object.revision, object.bytes.len());
             let known = previous.as_ref().and_then(|list| list.by_version.get(&version)).cloned();
             by_version.insert(version, known.unwrap_or_else(|| decode(&object).map(Arc::new)));
         }

@@ -31,6 +31,7 @@ const UNCHECKED: Check = |_, _| Ok(());
 
 /// Each key without its prefix, with the map and the kind in which it has an effect.
 const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
+    ("allow-shared-ip", ANNOTATIONS, SERVICE, check_load_balancer),
     ("built-in", ANNOTATIONS, ("apiextensions.k8s.io", "CustomResourceDefinition"), UNCHECKED),
     ("certificates", ANNOTATIONS, NODE, UNCHECKED),
     ("default-classes", ANNOTATIONS, ("", "Namespace"), UNCHECKED),
@@ -48,6 +49,7 @@ const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
     ("node", ANNOTATIONS, ("", "PersistentVolume"), UNCHECKED),
     ("node-selector", ANNOTATIONS, ("networking.k8s.io", "IngressClass"), check_node_selector),
     ("recycled-claim", ANNOTATIONS, POD, UNCHECKED),
+    ("serve-ingresses", LABELS, SERVICE, check_load_balancer),
     ("wireguard-public-key", ANNOTATIONS, NODE, UNCHECKED),
 ];
 

@@ -87,7 +87,9 @@ async fn route_on_requested_host<'a>(
     path: &mut PathAndQuery,
 ) -> Result<&'a Target, ErrorResponse> {
     let mut head = Request::new(()).into_parts().0;
-    (head.uri, head.headers) = (path.clone().into(), std::mem::take(headers));
+    head.uri = path.clone().into();
+    // The client's other headers must not select a canary or another rule.
+    headers::set(&mut head.headers, HOST, original.authority())?;
     let mut request = ClientRequest::new(head, original.client)?;
     let decoded_path = path::normalize(path.path()).into_owned();
     let (service, regex) =
@@ -95,12 +97,14 @@ async fn route_on_requested_host<'a>(
     // On a host without an owner, and on a Gateway's listener, another tenant could add the path and admit everybody.
     let is_shared_by_owner = service.service.is_some() && context.table.namespace_of(&request.host).is_some();
     // Many applications answer any path with 200, so the request must not fall to a rule such as `/`.
-    let names_path = service.route.path.contains(path.path().split('/').nth(1).unwrap_or_default());
+    let names_path =
+        path.path().split('/').nth(1).is_some_and(|first| !first.is_empty() && service.route.path.contains(first));
     let is_public = service.guards.iter().all(|guard| !guard.settings.access.authenticates());
     if !(names_path && is_public && (is_shared_by_owner || service.namespace == context.target.namespace)) {
         return Err(NOT_ROUTED);
     }
     service.guards.iter().try_for_each(|guard| guard.check_client(original.client.connection.client))?;
+    request.head.headers = std::mem::take(headers);
     *path = rewrite::upstream_path(&request, &decoded_path, service, regex).await.map_err(|_| FAILED)?;
     filters::apply_to_request(&service.filters, &mut request, path).map_err(|_| FAILED)?;
     if let Some(host) = &service.settings.upstream_host {

@@ -35,7 +35,7 @@ use std::sync::Arc;
 pub(crate) const NO_ROUTE: ErrorResponse = ErrorResponse::new(StatusCode::NOT_FOUND, "no route matches this request");
 
 /// The ports of all Gateways on this node.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct GatewayTable {
     pub(crate) tcp: HashMap<SocketAddr, Arc<GatewayPort>>,
     pub(crate) udp: HashMap<SocketAddr, Arc<GatewayPort>>,

@@ -26,7 +26,12 @@ pub(super) fn classify(site: &Site, request: &Request, nginx: &Facts, kybern: &F
         {
             "ambiguous path"
         }
-        (_, "400") if request.query.contains('"') => "quotation mark in the query",
+        (_, status)
+            if request.query.contains('"')
+                && (status == "400" || differs_only_in(&["got-line", "got-forwarded", "location"])) =>
+        {
+            "quotation mark in the query"
+        }
         ("400", _) if request.path.to_lowercase().contains("%zz") => "malformed escape",
         _ if has_regexes && path.contains('\n') => "line feed in an expression",
         _ if has_regexes && rule.is_some_and(|rule| is_narrower_in_kybern(rule, &path)) => {
