@@ -21,13 +21,13 @@ const FORBIDDEN_PATTERNS: &[(&str, &str)] = &[
 const KIND_PLURALS: &[&str] =
     &["deployments", "replicasets", "statefulsets", "daemonsets", "configmaps", "persistentvolumeclaims"];
 
-/// Checks all Rust files in crates/, patches/, xtask/src/ and tests/.
+/// Checks all Rust files in crates/, xtask/src/ and tests/.
 ///
 /// # Errors
 /// Fails with a list of all violations and their locations.
 pub fn check() -> Result<()> {
     let mut violations = Vec::new();
-    for file in rust_files(&["crates", "patches", "xtask/src", "tests"])? {
+    for file in rust_files(&["crates", "xtask/src", "tests"])? {
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         check_file(&file.display().to_string(), &text, &mut violations);
     }

@@ -205,7 +205,7 @@ impl Config {
             // Raft answers no heartbeats while the queue of its state machine is full, which takes one command per
             // commit. The queue's memory is allocated as needed.
             state_machine_channel_size: Some(1 << 20),
-            backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+            backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
             ..openraft::Config::default()
         };
         raft.validate().map_err(|error| error.to_string())

@@ -22,15 +22,15 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use std::future::Future;
 use std::sync::Arc;
 
 type RpcError = RPCError<TypeConfig>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, RpcError>;
 
 /// Creates connections to members for openraft.
 pub(crate) struct NetworkFactory {
@@ -132,13 +132,26 @@ impl RaftClient {
         }
     }
 
+    /// Waits for the response to a small request. openraft sets no limit, so requests would pile up for a member that
+    /// answers keepalive pings but nothing else.
+    async fn await_response<T>(
+        &self,
+        channel_kind: ChannelKind,
+        call: impl Future<Output = Result<T, tonic::Status>>,
+    ) -> Result<T, RpcError> {
+        match tokio::time::timeout(self.peers.request_timeout(), call).await {
+            Ok(result) => result.map_err(|status| self.handle_failure(channel_kind, &status)),
+            Err(elapsed) => Err(network_error(&elapsed)),
+        }
+    }
+
     async fn append_one(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendResult {
         let replicated_index = self.reports.replicated_index().unwrap_or_default();
         let request = wire::AppendRequest { replicated_index, ..append_to_wire(request) };
         let call = self
             .single_requests
             .send(request, |requests| async { self.connect(self.channel_kind).await?.replicate(requests).await });
-        self.handle_append_response(call.await.map_err(|status| self.handle_failure(self.channel_kind, &status))?)
+        self.handle_append_response(self.await_response(self.channel_kind, call).await?)
     }
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
@@ -154,11 +167,7 @@ impl RaftClient {
     {
         let mut client = self.client(self.channel_kind).await?;
         let open_stream = client.replicate(input.map(append_to_wire));
-        // The timeout that openraft passes is only one heartbeat interval.
-        let responses = match tokio::time::timeout(self.peers.request_timeout(), open_stream).await {
-            Ok(result) => result.map_err(|status| self.handle_failure(self.channel_kind, &status))?.into_inner(),
-            Err(elapsed) => return Err(network_error(&elapsed)),
-        };
+        let responses = self.await_response(self.channel_kind, open_stream).await?.into_inner();
         Ok(responses
             .map(move |response| match response {
                 Ok(response) => self.handle_append_response(response),
@@ -173,10 +182,8 @@ impl RaftClient {
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let mut client = self.client(ChannelKind::Control).await?;
-        let response = client
-            .vote(vote_request_to_wire(&request, is_pre_vote))
-            .await
-            .map_err(|status| self.handle_failure(ChannelKind::Control, &status))?;
+        let call = client.vote(vote_request_to_wire(&request, is_pre_vote));
+        let response = self.await_response(ChannelKind::Control, call).await?;
         vote_response_from_wire(&response.into_inner()).map_err(|e| network_error(&e))
     }
 
@@ -212,12 +219,8 @@ async fn checksum(state: Option<State>) -> Option<u32> {
 impl RaftNetworkV2<TypeConfig> for RaftClient {
     type SnapshotData = State;
 
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.append_one(request).await.map(AppendEntriesResponse::from)
+    async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, _option: RPCOption) -> AppendResult {
+        self.append_one(request).await
     }
 
     fn stream_append<'s, S>(
@@ -304,11 +307,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             to: *request.to_node_id(),
             last_log: request.last_log_id().map(log_id_to_wire),
         };
-        let response = client
-            .transfer_leader(message)
-            .await
-            .map_err(|status| self.handle_failure(ChannelKind::Control, &status))?
-            .into_inner();
+        let response = self.await_response(ChannelKind::Control, client.transfer_leader(message)).await?.into_inner();
         if response.refusal_reason.is_empty() {
             return Ok(Ok(()));
         }

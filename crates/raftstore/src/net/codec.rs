@@ -6,7 +6,7 @@ use crate::disk::column_families::{decode, encode};
 use kybern_wire::raft as wire;
 use openraft::EntryPayload;
 use openraft::alias::LeaderIdOf;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 
 /// A message that lacks a required field or has an invalid one.
@@ -81,24 +81,24 @@ pub(crate) fn append_from_wire(
 }
 
 /// Converts the result of an append to a response. `disk_full` is true if this member's disk is full.
-pub(crate) fn append_response_to_wire(result: StreamAppendResult<TypeConfig>, disk_full: bool) -> wire::AppendResponse {
+pub(crate) fn append_response_to_wire(result: AppendResult<TypeConfig>, disk_full: bool) -> wire::AppendResponse {
     use wire::append_response::Result as Wire;
     let result = match result {
         Ok(id) => Wire::Matched(wire::Matched { id: id.as_ref().map(log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(id)) => Wire::Conflict(log_id_to_wire(&id)),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(&vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Wire::Conflict(log_id_to_wire(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(&vote)),
     };
     wire::AppendResponse { result: Some(result), disk_full, ..Default::default() }
 }
 
 pub(crate) fn append_response_from_wire(
     response: wire::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
+) -> Result<AppendResult<TypeConfig>, MalformedMessage> {
     use wire::append_response::Result as Wire;
     Ok(match response.result.ok_or(MalformedMessage("append without result"))? {
         Wire::Matched(matched) => Ok(matched.id.as_ref().map(log_id_from_wire)),
-        Wire::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_wire(&id))),
-        Wire::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?)),
+        Wire::Conflict(id) => Err(AppendError::Conflict { log_id: log_id_from_wire(&id), hint: None }),
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 
@@ -106,16 +106,26 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>, is_pre_vot
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote: is_pre_vote,
     }
 }
 
-pub(crate) fn vote_request_from_wire(request: &wire::VoteRequest) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
+/// Decodes a vote request for a member whose current vote is `own_vote`.
+///
+/// Only the leader that this member follows may end its lease with a leadership transfer. The message does not name the
+/// leader that asked for the election, but it can only be the leader of the term before the candidate's.
+pub(crate) fn vote_request_from_wire(
+    request: &wire::VoteRequest,
+    own_vote: Vote,
+) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
+    let vote = vote_from_wire(request.vote)?;
+    let follows_previous_leader =
+        own_vote.committed && vote.leader_id.term.checked_sub(1) == Some(own_vote.leader_id.term);
     Ok(VoteRequest {
-        vote: vote_from_wire(request.vote)?,
+        vote,
         last_log_id: request.last_log.as_ref().map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: (request.leadership_transfer && follows_previous_leader).then_some(own_vote),
     })
 }
 

@@ -143,7 +143,7 @@ impl Service {
     /// have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| metrics.last_log_index >= last.map(|id| id.index);
-        // The leader stops waiting for the response after the minimum election delay.
+        // A leader of version 0.2 stops waiting for the response after the minimum election delay.
         let timeout = self.context.timing.min_election_delay() * 4 / 5;
         let wait_result = self.context.raft.wait(Some(timeout)).metrics(is_caught_up, "the leader's last entry").await;
         if let Err(error) = wait_result {
@@ -226,8 +226,9 @@ impl Peer for Service {
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Reply<wire::VoteResponse> {
         let request = request.into_inner();
-        let vote_request = vote_request_from_wire(&request)?;
         let raft = &self.context.raft;
+        let own_vote = raft.server_metrics().borrow_watched().vote;
+        let vote_request = vote_request_from_wire(&request, own_vote)?;
         let last_log = vote_request.last_log_id;
         let response = if request.pre_vote { raft.pre_vote(vote_request).await } else { raft.vote(vote_request).await };
         let response = response.map_err(unavailable_status)?;

@@ -105,7 +105,11 @@ fn seeds() -> Vec<Sample<Reader>> {
         ),
         (
             "a vote request",
-            |b| read_message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)),
+            |b| {
+                read_message(b, |m: wire::VoteRequest| {
+                    vote_request_from_wire(&m, crate::consensus::types::Vote::new_committed(1, 1))
+                })
+            },
             vote_request.encode_to_vec(),
         ),
         (

@@ -13,7 +13,7 @@ use crate::net::codec::{
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 use serde::Serialize;
@@ -108,8 +108,8 @@ fn append_messages_keep_their_encoding() {
     for (result, expected_hex) in [
         (Ok(None), "0a00"),
         (Ok(Some(log_id(TERM, INDEX))), "0a090a0708ac0210f0a204"),
-        (Err(StreamAppendError::Conflict(log_id(TERM, INDEX))), "120708ac0210f0a204"),
-        (Err(StreamAppendError::HigherVote(vote(false))), "1a0508ad021002"),
+        (Err(AppendError::Conflict { log_id: log_id(TERM, INDEX), hint: None }), "120708ac0210f0a204"),
+        (Err(AppendError::HigherVote(vote(false))), "1a0508ad021002"),
     ] {
         let is_disk_full = false;
         let message = append_response_to_wire(result.clone(), is_disk_full);
@@ -119,9 +119,20 @@ fn append_messages_keep_their_encoding() {
 }
 
 #[test]
+fn a_delayed_transfer_does_not_end_the_lease_of_another_leader() {
+    let leadership_transfer_from = Some(Vote::new_committed(TERM, 1));
+    let transfer = VoteRequest { leadership_transfer_from, ..VoteRequest::new(vote(false), None) };
+    let message = vote_request_to_wire(&transfer, false);
+    for own_vote in [Vote::new_committed(TERM + 1, 3), Vote::new_committed(TERM - 1, 3), Vote::new(TERM, 3)] {
+        assert_eq!(vote_request_from_wire(&message, own_vote).unwrap().leadership_transfer_from, None);
+    }
+}
+
+#[test]
 fn vote_messages_keep_their_encoding() {
     let request = VoteRequest::new(vote(false), Some(log_id(TERM, INDEX)));
-    let transfer = VoteRequest { leadership_transfer: true, ..request.clone() };
+    let leader = Vote::new_committed(TERM, 1);
+    let transfer = VoteRequest { leadership_transfer_from: Some(leader), ..request.clone() };
     for (request, is_pre_vote, expected_hex) in [
         (&request, false, "0a0508ad021002120708ac0210f0a204"),
         (&request, true, "0a0508ad021002120708ac0210f0a2042001"),
@@ -129,7 +140,7 @@ fn vote_messages_keep_their_encoding() {
     ] {
         let message = vote_request_to_wire(request, is_pre_vote);
         assert_bytes(&message.encode_to_vec(), expected_hex);
-        assert_eq!(&vote_request_from_wire(&message).unwrap(), request);
+        assert_eq!(&vote_request_from_wire(&message, leader).unwrap(), request);
     }
     let response = VoteResponse { vote: vote(false), vote_granted: true, last_log_id: Some(log_id(TERM, INDEX)) };
     let message = vote_response_to_wire(&response);

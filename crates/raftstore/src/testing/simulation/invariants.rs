@@ -182,7 +182,7 @@ impl Invariants {
         Some(VoteRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: false },
             last_log_id: Some(log_id(entry.previous_term?, first_index.checked_sub(1)?)),
-            leadership_transfer: false,
+            leadership_transfer_from: None,
         })
     }
 
