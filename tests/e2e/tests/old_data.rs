@@ -88,3 +88,10 @@ fn data_and_a_snapshot_of_01606c7f_are_upgraded_saved_and_restored() {
     drop(data.restore("saved.snapshot", "from-saved"));
     data.upgrade_and_restore();
 }
+
+#[test]
+fn data_and_a_snapshot_of_a2d14765_are_upgraded_saved_and_restored() {
+    let Some(data) = ReleasedData::unpack("a2d14765") else { return };
+    drop(data.restore("saved.snapshot", "from-saved"));
+    data.upgrade_and_restore();
+}
