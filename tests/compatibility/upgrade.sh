@@ -15,6 +15,8 @@ export KYBERN KUBECTL
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
 [ "$(id -u)" = 0 ] || die "a dev cluster needs root; run this script with sudo"
 old=$("$here/../support/old-release.sh" "${1:-}")
+# The feature level of the clusters that the older release creates.
+if [[ $("$old" --version) == *" 0.1."* ]]; then old_level=1; else old_level=2; fi
 
 name=upgrade
 cluster_dir=/var/lib/kybern/dev/$name
@@ -200,9 +202,11 @@ switch_program() {
 upgrade_hosts() {
   local host
   for host in "${servers[@]}"; do
-    eventually "the level stays while $host is old" fails_with "does not support level" finalize
+    if [ "$old_level" = 1 ]; then
+      eventually "the level stays while $host is old" fails_with "does not support level" finalize
+    fi
     switch_program "$host" "$KYBERN"
-    check_held_back "$host"
+    if [ "$old_level" = 1 ]; then check_held_back "$host"; else check_served "$host"; fi
   done
   for host in "${nodes[@]}"; do switch_program "$host" "$KYBERN"; done
 }
@@ -249,14 +253,14 @@ test_cluster() {
   upgrade_hosts
   say "rolling back"
   for host in "${nodes[@]}" "${servers[@]}"; do switch_program "$host" "$old"; done
-  kube label statefulset new-fields updated-by=old-release >/dev/null
+  [ "$old_level" != 1 ] || kube label statefulset new-fields updated-by=old-release >/dev/null
   upgrade_hosts
   raise_level
   stop_writer
 
   say "backing up the cluster under load, and restoring it on three new servers"
   KUBECONFIG=$kubeconfig KYBERN_NAME=$name \
-    cargo test --profile "$profile" --locked --package kybern-e2e --test restore -- --nocapture
+    cargo test --profile "$profile" --locked --workspace --test e2e -- --ignored restore:: --nocapture
   check_cluster
   say "all objects and $(wc -l <"$work/acknowledged") continuous writes are there, and no container was restarted"
 }

@@ -14,7 +14,7 @@ export KUBECTL KYBERN=$kybern KYBERN_NAME=$name
 [ $# -gt 0 ] || set -- bookworm trixie forky
 web=$(deploy/web-image.sh) path=$PATH failed=()
 trap '"$kybern" dev delete --name $name >/dev/null' EXIT
-tests=(--test lifecycle --test volumes --test streams --test isolation)
+tests=(lifecycle:: volumes:: streams:: isolation::)
 for suite; do
   programs=$("$here/../support/debian-packages.sh" "$suite" containerd)
   # The agent uses the first containerd in its PATH, and containerd uses the first shim.
@@ -31,7 +31,7 @@ for suite; do
     *) die "the nodes run $runtime_versions" ;;
   esac
   "$kybern" image import --name $name "$web" >/dev/null
-  cargo test --profile "$profile" --locked --package kybern-e2e "${tests[@]}" -- --test-threads 4 ||
+  cargo test --profile "$profile" --locked --workspace --test e2e -- --ignored "${tests[@]}" --test-threads 4 ||
     failed+=("$version")
 done
 [ ${#failed[@]} = 0 ] || die "tests failed with containerd ${failed[*]}"

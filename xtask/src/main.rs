@@ -35,6 +35,9 @@ enum Task {
         /// Skip the tests
         #[arg(long)]
         no_tests: bool,
+        /// The checks to run [default: all]
+        #[arg(value_parser = verify::CHECKS.map(|(name, _)| name))]
+        checks: Vec<String>,
     },
     /// Format the code and apply machine-applicable lint fixes
     Fix,
@@ -108,7 +111,7 @@ fn main() -> anyhow::Result<()> {
         programs::restart_optimized()?;
     }
     match task {
-        Task::Verify { no_tests } => verify::run(!no_tests),
+        Task::Verify { no_tests, checks } => verify::run(&checks, !no_tests),
         Task::Fix => verify::fix(),
         Task::Deps => deps::check(),
         Task::Deny => verify::deny(),

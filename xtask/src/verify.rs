@@ -7,24 +7,29 @@ use std::time::Instant;
 
 type Check = (&'static str, fn() -> Result<()>);
 
-/// Runs all checks, including the tests if `with_tests` is true.
+/// All checks by name, cheapest first.
+pub const CHECKS: [Check; 9] = [
+    ("format", || cargo(&["fmt", "--all", "--check"], &[])),
+    ("tidy", tidy::check),
+    ("pages", pages::check),
+    ("deps", deps::check),
+    ("deny", deny),
+    ("clippy", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])),
+    ("docs", || cargo(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])),
+    ("doctests", || cargo(&["test", "--workspace", "--doc", "--quiet"], &[])),
+    ("tests", test_crates),
+];
+
+/// Runs the checks in `names`, or all if it is empty. Leaves out the tests unless `with_tests` is true.
 ///
 /// # Errors
 /// Fails at the first check that fails.
-pub fn run(with_tests: bool) -> Result<()> {
-    let mut steps: Vec<Check> = vec![
-        ("format", || cargo(&["fmt", "--all", "--check"], &[])),
-        ("tidy", tidy::check),
-        ("pages", pages::check),
-        ("deps", deps::check),
-        ("deny", deny),
-        ("clippy", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])),
-        ("docs", || cargo(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])),
-    ];
-    if with_tests {
-        steps.push(("tests", || cargo(&["test", "--workspace", "--exclude", "kybern-e2e", "--no-fail-fast"], &[])));
-    }
-    for (name, step) in steps {
+pub fn run(names: &[String], with_tests: bool) -> Result<()> {
+    let is_selected = |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
+    for (name, step) in CHECKS {
+        if !is_selected(name) || (name.ends_with("tests") && !with_tests) {
+            continue;
+        }
         let start_time = Instant::now();
         println!("==> {name}");
         step().with_context(|| format!("{name} failed"))?;
@@ -48,6 +53,13 @@ pub fn deny() -> Result<()> {
 pub fn fix() -> Result<()> {
     cargo(&["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"], &[])?;
     cargo(&["fmt", "--all"], &[])
+}
+
+fn test_crates() -> Result<()> {
+    if !Command::new("tests/crates.sh").status().context("cannot run tests/crates.sh")?.success() {
+        bail!("tests/crates.sh");
+    }
+    Ok(())
 }
 
 fn cargo(args: &[&str], env: &[(&str, &str)]) -> Result<()> {

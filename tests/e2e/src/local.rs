@@ -2,7 +2,7 @@
 
 use crate::ensure;
 use anyhow::Result;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -51,8 +51,16 @@ pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(21_000);
     std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
         .take_while(|port| *port < FIRST_EPHEMERAL_PORT)
-        .find(|port| bind_without_listening(*port).is_ok())
+        .find(|port| bind_without_listening(*port).is_ok() && reserve(*port).is_ok())
         .expect("a free port")
+}
+
+/// Keeps other test processes from choosing `port` until this one ends, by holding an abstract socket with its number.
+fn reserve(port: u16) -> std::io::Result<()> {
+    let socket = Socket::new(Domain::UNIX, Type::DGRAM, None)?;
+    socket.bind(&SockAddr::unix(format!("\0kybern-e2e-port-{port}"))?)?;
+    std::mem::forget(socket);
+    Ok(())
 }
 
 /// Binds a socket to `port` without preventing others from listening on that port.

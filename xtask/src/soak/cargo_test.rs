@@ -12,7 +12,9 @@ pub(super) fn command(target: &[&str], filter: &[&str]) -> Result<Command> {
     let new_command = || {
         let mut command = Command::new("cargo");
         command
-            .args(["test", "--profile", &crate::programs::profile(), "--locked", "--package"])
+            .args(["test", "--profile", &crate::programs::profile(), "--locked"])
+            // With the program selected too, dependencies keep their features, and are not compiled again.
+            .args(["--package", "kybern", "--package"])
             .args(target)
             .arg("--")
             .args(filter);

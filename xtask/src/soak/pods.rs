@@ -10,7 +10,7 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let cluster = Cluster::create("soak", 1, 1)?;
     for (test, cycles) in [("pods_that_come_and_go", "1000"), ("pods_terminate_correctly", "200")] {
-        let mut command = cargo_test::command(&["kybern-e2e", "--test", "soak_node"], &["--ignored", test])?;
+        let mut command = cargo_test::command(&["kybern-e2e", "--test", "e2e"], &["--ignored", test])?;
         command.env("CYCLES", cycles);
         cluster.set_env(&mut command);
         if !command.status().context("cargo")?.success() {

@@ -1,6 +1,6 @@
 //! Two pods that authenticate each other with their certificates and the signer's trust bundles.
 
-use crate::{issue, pod, set_up, wait_for_requests};
+use super::{issue, pod, set_up, wait_for_requests};
 use kybern_e2e::{Namespace, Signer, ensure, eventually, operators_image};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! The `clusterTrustBundle` source of projected volumes.
 
-use crate::{create, namespace, pod, run_to_completion};
+use super::{create, namespace, pod, run_to_completion};
 use kybern_e2e::{Namespace, Signer};
 use serde_json::{Value, json};
 

@@ -1,0 +1,80 @@
+//! The end-to-end tests, with one module per topic. Topics must not share a cluster at the same time, so run them with
+//! `tests/e2e/run.sh`.
+
+mod access;
+mod autoscaling;
+mod backup;
+mod bandwidth;
+mod budgets_quotas;
+mod clients;
+mod commands;
+mod console;
+mod csi_node;
+mod csi_provisioning;
+mod custom_resources;
+mod dev_clusters;
+mod devices;
+mod discovery;
+mod dns;
+mod dual_stack;
+mod etcd_migration;
+mod etcdctl;
+mod eviction;
+mod firewall;
+mod get_describe;
+mod helm;
+mod history;
+mod hooks;
+mod identity;
+mod ingress;
+mod isolation;
+mod jobs;
+mod leader_failover;
+mod lifecycle;
+mod load_balancer;
+mod log_collectors;
+mod lost_node;
+mod lost_servers;
+mod manifests;
+mod metrics_api;
+mod network;
+mod network_modes;
+mod network_policies;
+mod node;
+mod objects;
+mod old_client;
+mod old_data;
+mod operators;
+mod pod_certificates;
+mod protobuf;
+mod reboot;
+mod registry;
+mod restore;
+mod rolling;
+mod rotation;
+mod scheduling;
+mod servers;
+mod service_routes;
+mod services;
+mod soak_node;
+mod spread;
+mod startup_errors;
+mod stateful_daemon_sets;
+mod status;
+mod storage;
+mod storage_objects;
+mod streams;
+mod upgrade;
+mod volume_files;
+mod volumes;
+mod workloads;
+
+#[test]
+fn every_topic_is_listed() {
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests")).expect("the topics") {
+        let path = entry.expect("a topic").path();
+        let topic = path.file_stem().expect("a name").to_string_lossy();
+        let is_listed = include_str!("main.rs").contains(&format!("\nmod {topic};"));
+        assert!(is_listed || topic == "main" || topic.starts_with('.'), "add `mod {topic};` to main.rs");
+    }
+}
