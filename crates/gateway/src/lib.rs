@@ -11,6 +11,7 @@
 //! - An invalid object affects only the listeners and routes that depend on it.
 
 mod backends;
+pub mod certificate;
 pub mod definitions;
 pub mod dependencies;
 pub mod hostname;
