@@ -10,6 +10,7 @@ use crate::rules::Rule;
 use kybern_api::attributes::Attributes;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::environment::Lister;
+use kybern_api::ingress::{IngressNames, ObjectCache};
 use kybern_api::meta::selector::FieldSelector;
 use kybern_api::object::Object;
 use kybern_api::wireguard;
@@ -36,6 +37,8 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 #[derive(Debug, Default)]
 pub struct NodeAuthorizer {
     referencing_pods: RwLock<HashMap<CacheKey, ReferencingPod>>,
+    ingresses: ObjectCache<IngressNames>,
+    gateway_objects: ObjectCache<gateway::Referrer>,
 }
 
 /// The key in the cache of referencing pods: a node, and an object that the node requests.
@@ -192,10 +195,13 @@ impl NodeAuthorizer {
         name: &str,
         objects: &dyn Lister,
     ) -> bool {
-        let is_for_gateway = |kind| gateway::Requested { kind, namespace, name, objects }.is_needed_by(node);
+        let cache = &self.gateway_objects;
+        let is_for_gateway = |kind| gateway::Requested { kind, namespace, name, objects, cache }.is_needed_by(node);
         match kind {
             ReferencedKind::Secret => {
-                ingress::references_secret(node, namespace, name, objects) || is_for_gateway("Secret")
+                ingress::references_secret(&self.ingresses, node, namespace, name, objects)
+                    || is_for_gateway("Secret")
+                    || ingress::is_default_certificate(node, namespace, name, objects)
             }
             ReferencedKind::ConfigMap => is_for_gateway("ConfigMap"),
             _ => false,
