@@ -71,7 +71,7 @@ fn is_pinned(image: &pb::Image) -> bool {
 /// Returns true if the image was imported from a file. Such an image might not be available from any registry, so
 /// garbage collection never removes it. A pull records a tag and a repository digest, whereas an import records only a
 /// tag. An image that has lost its tag to a newer import is no longer protected.
-fn is_imported(image: &pb::Image) -> bool {
+pub fn is_imported(image: &pb::Image) -> bool {
     let has_digest = |repository: &str| {
         image
             .repo_digests

@@ -17,6 +17,9 @@ pub struct HistoryArgs {
     /// Print the object as it was at this revision, instead of its changes
     #[arg(long)]
     pub revision: Option<u64>,
+    /// With --revision, also print the fields that can delete data if the object is applied again
+    #[arg(long, requires = "revision")]
+    pub exact: bool,
     /// Output format [default: text; for --revision: yaml]
     #[arg(long, short = 'o')]
     pub output: Option<OutputFormat>,

@@ -179,8 +179,11 @@ pub enum ImageCommand {
         #[command(flatten)]
         node_args: ImageNodeArgs,
     },
-    /// Remove all images that no container uses
+    /// Remove the pulled images that no container uses
     Prune {
+        /// Also remove imported images, which may exist in no registry
+        #[arg(long)]
+        all: bool,
         /// The nodes from which images are removed.
         #[command(flatten)]
         node_args: ImageNodeArgs,

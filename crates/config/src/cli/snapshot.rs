@@ -54,12 +54,16 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         location: SnapshotLocationArgs,
     },
-    /// Print one object of a snapshot as YAML
+    /// Print an object or a namespace of a snapshot as YAML, for kubectl apply
     Extract {
         /// Snapshot file
         file: PathBuf,
         /// The object, KIND/NAME, for example deployment/web or widgets.example.org/w
-        object: String,
+        #[arg(required_unless_present = "all")]
+        object: Option<String>,
+        /// Print the namespace with its objects and volumes
+        #[arg(long, conflicts_with = "object")]
+        all: bool,
         /// Namespace of the object
         #[arg(long, short = 'n', default_value = "default")]
         namespace: String,
