@@ -1,34 +1,101 @@
-//! Extracts a single object from a snapshot.
+//! Extracts an object or a whole namespace from a snapshot.
 
-use super::objects::{ObjectId, find_object};
+use super::objects::{ObjectId, find_namespace, find_object};
+use super::restorable::{protect_data, remove_system_fields};
 use super::restore::open_verified;
 use super::secret::SnapshotSecret;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use kybern_api::tree;
+use kybern_json::{Value, json};
+use kybern_support::yaml::to_printable_yaml;
 use std::path::Path;
 
-/// Metadata fields that the server sets. They are removed so that the object can be created or applied again.
-const SYSTEM_FIELDS: [&str; 5] = ["resourceVersion", "uid", "creationTimestamp", "generation", "managedFields"];
+/// The kinds that have to exist before the workloads. A StatefulSet would otherwise create new, empty claims.
+const FIRST_KINDS: [&str; 10] = [
+    "Namespace",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "ServiceAccount",
+    "Secret",
+    "ConfigMap",
+    "LimitRange",
+    "NetworkPolicy",
+    "Role",
+    "Service",
+];
 
-/// Returns an object as YAML, ready for `kubectl apply`.
+/// Objects from a snapshot.
+#[derive(Debug)]
+pub struct Extracted {
+    /// The input for `kubectl apply`.
+    pub yaml: String,
+    /// The changes that were made to protect data, one line for each.
+    pub changes: Vec<String>,
+}
+
+/// Returns one object.
 ///
 /// # Errors
 /// Fails if the snapshot cannot be read, cannot be decrypted with `secret`, or does not contain the object.
-pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -> Result<String> {
+pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -> Result<Extracted> {
     let object_in_snapshot = find_object(&mut open_verified(file, secret)?, id)?.object;
     let ObjectId { plural, namespace, name, .. } = id;
     let mut object =
         object_in_snapshot.with_context(|| format!("it has no {plural}/{name} in the namespace {namespace}"))?;
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
+    let changes = prepare(&mut object);
+    Ok(Extracted { yaml: to_printable_yaml(&object)?, changes })
+}
+
+/// Returns a namespace, its objects and the volumes of its claims as a `List`, in the order in which to create them.
+///
+/// # Errors
+/// Fails if the snapshot cannot be read, cannot be decrypted with `secret`, or does not contain the namespace.
+pub fn extract_namespace(file: &Path, secret: Option<&SnapshotSecret>, namespace: &str) -> Result<Extracted> {
+    let (mut objects, mut volumes) = find_namespace(&mut open_verified(file, secret)?, namespace)?;
+    ensure!(!objects.is_empty(), "it has no namespace {namespace}");
+    objects.retain(needs_restoring);
+    let claims = objects.iter().filter(|object| object["kind"] == "PersistentVolumeClaim");
+    let volumes: Vec<Value> = claims.filter_map(|claim| volumes.remove(tree::text(claim, "spec.volumeName"))).collect();
+    objects.extend(volumes);
+    objects.sort_by_key(|object| {
+        let position = FIRST_KINDS.iter().position(|kind| object["kind"] == *kind);
+        // A new quota refuses objects until its usage has been counted.
+        (position.unwrap_or(FIRST_KINDS.len()), object["kind"] == "ResourceQuota")
+    });
+    let changes = objects.iter_mut().flat_map(prepare).collect();
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    Ok(Extracted { yaml: to_printable_yaml(&list)?, changes })
+}
+
+fn prepare(object: &mut Value) -> Vec<String> {
+    remove_system_fields(object);
+    protect_data(object)
+}
+
+/// Returns false for objects that a controller creates again, and for finished work, which would run a second time.
+fn needs_restoring(object: &Value) -> bool {
+    let controller = tree::list(object, "metadata.ownerReferences").iter().find(|owner| owner["controller"] == true);
+    let ends_job = |condition: &Value| {
+        matches!(tree::text(condition, "type"), "Complete" | "Failed") && condition["status"] == "True"
+    };
+    match (tree::text(object, "apiVersion"), tree::text(object, "kind")) {
+        // A controller cannot bring back data or generated passwords.
+        ("v1", "PersistentVolumeClaim") => controller.is_none_or(|owner| owner["kind"] != "Pod"),
+        ("v1", "ConfigMap") => object["metadata"]["name"] != "kube-root-ca.crt",
+        ("v1", "Secret" | "Namespace") => true,
+        _ if controller.is_some() => false,
+        ("v1", "Event") | ("coordination.k8s.io/v1", "Lease") | (_, "PodCertificateRequest") => false,
+        ("v1", "Endpoints") => object["metadata"]["labels"]["endpoints.kubernetes.io/managed-by"].is_null(),
+        ("v1", "Pod") => !matches!(tree::text(object, "status.phase"), "Succeeded" | "Failed"),
+        ("batch/v1", "Job") => !tree::list(object, "status.conditions").iter().any(ends_job),
+        _ => true,
     }
-    kybern_support::yaml::to_printable_yaml(&object)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::testing::{Sample, cluster_keys, passphrase, put_json};
     use super::*;
-    use kybern_json::{Value, json};
     use kybern_raftstore::Retention;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_testkit::Builder;
@@ -67,7 +134,7 @@ mod tests {
             let id = ObjectId { group, plural, namespace: "default", name };
             extract(&sample.path, Some(&passphrase()), id)
         };
-        let parse = |yaml: String| serde_saphyr::from_str::<Value>(&yaml).unwrap();
+        let parse = |extracted: Extracted| serde_saphyr::from_str::<Value>(&extracted.yaml).unwrap();
         let login = parse(get("", "secrets", "login").unwrap());
         let metadata = json!({"name": "login", "namespace": "default", "labels": {"a": "b"}});
         let expected = json!({
@@ -83,5 +150,36 @@ mod tests {
             "a cluster-scoped object"
         );
         assert!(format!("{:#}", get("", "secrets", "other").unwrap_err()).contains("secrets/other"));
+        let all = parse(extract_namespace(&sample.path, Some(&passphrase()), "default").unwrap());
+        assert!([login, widget].iter().all(|object| tree::list(&all, "items").contains(object)), "{all}");
+    }
+
+    #[tokio::test]
+    async fn a_namespace_comes_with_its_volumes_and_without_what_controllers_create() {
+        let store = MemoryStore::with_retention(Retention::default());
+        let owned = json!({"ownerReferences": [{"kind": "StatefulSet", "name": "db", "uid": "1", "controller": true}]});
+        let volume = json!({"spec": {"claimRef": {"namespace": "shop", "name": "data", "uid": "2"}}});
+        for (key, mut object) in [
+            ("apps/statefulsets/shop/db", json!({})),
+            ("batch/jobs/shop/done", json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}})),
+            ("core/configmaps/shop-2/foreign", json!({})),
+            ("core/namespaces/shop", json!({})),
+            ("core/persistentvolumeclaims/shop/data", json!({"metadata": owned, "spec": {"volumeName": "bound"}})),
+            ("core/persistentvolumes/bound", volume.clone()),
+            ("core/persistentvolumes/released", volume),
+            ("core/pods/shop/db-0", json!({"metadata": owned})),
+        ] {
+            object["metadata"]["name"] = key.rsplit('/').next().unwrap().into();
+            put_json(&store, &format!("/registry/{key}"), &object).await;
+        }
+        let sample = Sample::of(&store, &cluster_keys());
+        let get = |namespace| extract_namespace(&sample.path, Some(&passphrase()), namespace);
+        let list: Value = serde_saphyr::from_str(&get("shop").unwrap().yaml).unwrap();
+        let items = tree::list(&list, "items");
+        let names: Vec<&str> = items.iter().map(|item| tree::text(item, "metadata.name")).collect();
+        assert_eq!(names, ["shop", "bound", "data", "db"]);
+        assert_eq!(items[1]["spec"]["claimRef"]["uid"], "");
+        assert_eq!(items[2]["metadata"], json!({"name": "data"}));
+        assert!(get("none").is_err() && get("").is_err());
     }
 }

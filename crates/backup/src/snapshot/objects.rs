@@ -12,6 +12,7 @@ use kybern_extensions::stored_version;
 use kybern_json::Value;
 use kybern_raftstore::backup::decode_rows;
 use kybern_raftstore::model::KeyValue;
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The annotation in which `kubectl apply` keeps the applied object.
@@ -115,11 +116,43 @@ pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<Foun
     let kube_system = kube_system.map(|row| decode(&row, None, &reader.keys)).transpose()?.unwrap_or_default();
     let cluster_uid = tree::text(&kube_system, "metadata.uid").to_owned();
     let Some(row) = namespaced.or(cluster_scoped) else { return Ok(FoundObject { object: None, cluster_uid }) };
-    let object = match kinds::find(id.group, id.plural) {
-        Some(def) => codec::served_tree(def, def.stored_version(), decode(&row, Some(def), &reader.keys)?),
-        None => custom_object(&row, &crd.context("it has no definition of this custom resource")?)?,
-    };
-    Ok(FoundObject { object: Some(object), cluster_uid })
+    Ok(FoundObject { object: Some(served_object(id, &row, crd.as_ref(), &reader.keys)?), cluster_uid })
+}
+
+/// Reads a snapshot to its end. Returns a namespace with its objects, and all PersistentVolumes by name.
+pub(super) fn find_namespace(reader: &mut SnapshotReader, name: &str) -> Result<(Vec<Value>, BTreeMap<String, Value>)> {
+    let (mut rows, mut volumes, mut crds) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    while let Some(chunk) = reader.next_chunk()? {
+        for row in decode_rows(&chunk) {
+            let row = row?;
+            let Some(id) = ObjectId::from_key(&row.key) else { continue };
+            match (id.group, id.plural) {
+                ("apiextensions.k8s.io", "customresourcedefinitions") => {
+                    crds.insert(id.name.to_owned(), row);
+                }
+                ("", "persistentvolumes") => {
+                    volumes.insert(id.name.to_owned(), served_object(id, &row, None, &reader.keys)?);
+                }
+                ("", "namespaces") if id.name == name => rows.push(row),
+                _ if id.namespace == name && !name.is_empty() => rows.push(row),
+                _ => {}
+            }
+        }
+    }
+    let mut objects = Vec::new();
+    for (id, row) in rows.iter().filter_map(|row| Some((ObjectId::from_key(&row.key)?, row))) {
+        let crd = crds.get(&format!("{}.{}", id.plural, id.group));
+        objects.push(served_object(id, row, crd, &reader.keys).with_context(|| format!("cannot decode {id}"))?);
+    }
+    Ok((objects, volumes))
+}
+
+/// Returns an object as the API shows it.
+fn served_object(id: ObjectId<'_>, row: &KeyValue, crd: Option<&KeyValue>, keys: &ClusterKeys) -> Result<Value> {
+    match kinds::find(id.group, id.plural) {
+        Some(def) => Ok(codec::served_tree(def, def.stored_version(), decode(row, Some(def), keys)?)),
+        None => custom_object(row, crd.context("it has no definition of this custom resource")?),
+    }
 }
 
 /// Reads a snapshot to its end, and returns the row for each of `keys`.

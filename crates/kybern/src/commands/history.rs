@@ -1,7 +1,7 @@
 //! `kybern history`: shows who changed an object, when, and which fields.
 
 use super::identity::{find_resource, with_client};
-use super::snapshot::read_secret;
+use super::snapshot::{read_secret, report_protective_changes};
 use anyhow::{Context, Result, bail};
 use kybern_api::error::{Reason, Status};
 use kybern_api::{kinds, tree};
@@ -11,6 +11,7 @@ use kybern_backup::snapshot::directory;
 use kybern_backup::snapshot::format::SnapshotFile;
 use kybern_backup::snapshot::objects::{ObjectId, find_object};
 use kybern_backup::snapshot::recovery_key;
+use kybern_backup::snapshot::restorable::protect_data;
 use kybern_backup::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
 use kybern_client::http::{HttpTransport, object_path, push_query};
 use kybern_client::transport::{Resource, Transport};
@@ -53,8 +54,11 @@ pub fn run(args: HistoryArgs) -> Result<()> {
     })?;
     let id = ObjectId { group, plural, namespace: if is_namespaced { &args.namespace } else { "" }, name };
     if let Some(revision) = args.revision {
-        let object = object_at_revision(&states, revision).with_context(|| format!("cannot show {id}"))?;
-        return print_document(object, args.output.unwrap_or(OutputFormat::Yaml));
+        let mut object = object_at_revision(&states, revision).with_context(|| format!("cannot show {id}"))?.clone();
+        if !args.exact {
+            report_protective_changes(&protect_data(&mut object));
+        }
+        return print_document(&object, args.output.unwrap_or(OutputFormat::Yaml));
     }
     let mut changes = changes(&states, id.is_secret());
     add_users(&mut changes, &args.audit_log, id);

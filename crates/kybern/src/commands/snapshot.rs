@@ -9,7 +9,7 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
 use kybern_api::meta::time::rfc3339;
 use kybern_backup::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
-use kybern_backup::snapshot::extract::extract;
+use kybern_backup::snapshot::extract::{Extracted, extract, extract_namespace};
 use kybern_backup::snapshot::format::{Header, SnapshotFile};
 use kybern_backup::snapshot::local::LocalServer;
 use kybern_backup::snapshot::objects::ObjectId;
@@ -65,12 +65,8 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
                 println!("{} is deleted", strip_control_characters(&name));
             }
         }
-        SnapshotCommand::Extract { file, object, namespace, secret } => {
-            let (kind, name) = object.split_once('/').with_context(|| format!("{object}: must be KIND/NAME"))?;
-            let (group, plural) = find_resource(kind)?;
-            let id = ObjectId { group, plural, namespace: &namespace, name };
-            let yaml = extract(&file, read_secret(&secret)?.as_ref(), id);
-            print!("{}", yaml.with_context(|| format!("cannot read {}", file.display()))?);
+        SnapshotCommand::Extract { file, object, namespace, secret, .. } => {
+            print_objects(&file, object.as_deref(), &namespace, read_secret(&secret)?.as_ref())?;
         }
         SnapshotCommand::Diff(args) => return snapshot_diff::run(args),
         SnapshotCommand::Key { kubeconfig } => {
@@ -78,6 +74,32 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints one object of a snapshot, or else the whole namespace.
+fn print_objects(file: &Path, object: Option<&str>, namespace: &str, secret: Option<&SnapshotSecret>) -> Result<()> {
+    let result = match object {
+        Some(object) => {
+            let (kind, name) = object.split_once('/').with_context(|| format!("{object}: must be KIND/NAME"))?;
+            let (group, plural) = find_resource(kind)?;
+            extract(file, secret, ObjectId { group, plural, namespace, name })
+        }
+        None => extract_namespace(file, secret, namespace),
+    };
+    let Extracted { yaml, changes } = result.with_context(|| format!("cannot read {}", file.display()))?;
+    report_protective_changes(&changes);
+    print!("{yaml}");
+    Ok(())
+}
+
+/// Tells the user how the printed objects differ from the stored ones.
+pub(super) fn report_protective_changes(changes: &[String]) {
+    if !changes.is_empty() {
+        eprintln!("these changes were made, so that applying the output cannot delete data:");
+    }
+    for change in changes {
+        eprintln!("  {}", strip_control_characters(change));
+    }
 }
 
 pub(super) fn read_secret(args: &SnapshotSecretArgs) -> Result<Option<SnapshotSecret>> {
