@@ -34,7 +34,7 @@ pub fn run(command: ImageCommand) -> Result<()> {
             ImageCommand::Import { file, node_args } => import(&file, &selected_nodes(node_args)?).await,
             ImageCommand::List { node_args } => list(&selected_nodes(node_args)?).await,
             ImageCommand::Rm { images, node_args } => remove(&images, &selected_nodes(node_args)?).await,
-            ImageCommand::Prune { node_args } => prune(&selected_nodes(node_args)?).await,
+            ImageCommand::Prune { all, node_args } => prune(&selected_nodes(node_args)?, all).await,
         }
     })
 }
@@ -169,15 +169,21 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
     Ok(())
 }
 
-async fn prune(nodes: &[Node]) -> Result<()> {
+async fn prune(nodes: &[Node], removes_imported: bool) -> Result<()> {
     for node in nodes {
         let cri = cri_client(node)?;
         let unused = gc::unused_images(&cri).await.with_context(error_context(node))?;
+        // An evicted or pending pod has no container, but still needs its image.
+        let (unused, kept): (Vec<_>, Vec<_>) =
+            unused.into_iter().partition(|i| removes_imported || !gc::is_imported(i));
         let freed_bytes: u64 = unused.iter().map(|i| i.size).sum();
         for image in &unused {
             cri.remove_image(&image.id).await.with_context(error_context(node))?;
         }
         println!("{}: removed {} images, {}", node.name, unused.len(), format_size(freed_bytes));
+        if !kept.is_empty() {
+            eprintln!("{}: kept {} imported images; --all removes them too", node.name, kept.len());
+        }
     }
     Ok(())
 }
