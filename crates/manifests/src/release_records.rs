@@ -1,7 +1,7 @@
 //! Protects the Secrets in which Helm records a release.
 //!
 //! Helm runs with full permissions. It deletes the objects that these Secrets list, and runs the hooks in them. They
-//! are in the release's namespace, where users with `edit` could otherwise forge them.
+//! are in the release's namespace, where users with `edit` could otherwise forge or delete them.
 
 use super::apply::Applier;
 use super::objects::{self, ManifestObject, ObjectId};
@@ -33,10 +33,13 @@ pub(super) fn policy_objects(release: &ObjectId) -> Vec<ManifestObject> {
         return Vec::new();
     }
     let name = format!("{release}.{namespace}.helm.kybern.io");
-    let rule =
-        json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"], "resources": ["secrets"]});
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE", "DELETE"], "resources": ["secrets"]});
     let is_administrator =
         format!("authorizer.group('').resource('secrets').namespace('{SYSTEM_NAMESPACE}').check('create').allowed()");
+    // A namespace that is being deleted has to become empty.
+    let is_cleanup = "request.operation == 'DELETE' && \
+        request.userInfo.username == 'system:serviceaccount:kube-system:namespace-controller'";
+    let expression = format!("({is_cleanup}) || {is_administrator}");
     let message = "only administrators can change a Helm release that the servers install from a manifest";
     let policy = json!({
         "matchConstraints": {
@@ -44,7 +47,7 @@ pub(super) fn policy_objects(release: &ObjectId) -> Vec<ManifestObject> {
             "objectSelector": {"matchLabels": {"owner": "helm", "name": release}},
             "resourceRules": [rule],
         },
-        "validations": [{"expression": is_administrator, "message": message, "reason": "Forbidden"}],
+        "validations": [{"expression": expression, "message": message, "reason": "Forbidden"}],
     });
     let binding = json!({"policyName": name, "validationActions": ["Deny"]});
     let to_object = |(kind, spec): (&str, Value)| {

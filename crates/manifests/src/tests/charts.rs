@@ -225,7 +225,9 @@ async fn only_administrators_can_write_the_records_of_a_release() {
     let mut fixture = Fixture::start(&["a"]).await;
     fixture.test_server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["*"]}]);
-    let (subjects, role) = (json!([{"kind": "User", "name": "tenant"}]), json!({"kind": "Role", "name": "edit"}));
+    let namespace_controller = "system:serviceaccount:kube-system:namespace-controller";
+    let subjects = json!([{"kind": "User", "name": "tenant"}, {"kind": "User", "name": namespace_controller}]);
+    let role = json!({"kind": "Role", "name": "edit"});
     for (plural, mut object) in
         [("roles", json!({"rules": rules})), ("rolebindings", json!({"subjects": subjects, "roleRef": role}))]
     {
@@ -248,4 +250,9 @@ async fn only_administrators_can_write_the_records_of_a_release() {
     kybern_testkit::wait_until("the policy is in effect", is_refused).await;
     assert_eq!(create_as_tenant("other").await.code, 201);
     create_release(&fixture, "web", "").await;
+    let record = format!("{SECRETS}/web");
+    for path in [record.as_str(), SECRETS] {
+        assert_eq!(fixture.test_server.call_as("tenant", "DELETE", path, &json!({})).await.code, 403, "{path}");
+    }
+    assert_eq!(fixture.test_server.call_as(namespace_controller, "DELETE", &record, &json!({})).await.code, 200);
 }
