@@ -7,13 +7,11 @@ const READ: &str = "get list watch";
 const WRITE: &str = "create update patch delete deletecollection";
 const EVENTS: CompactRule = ("core events.k8s.io", "events", "create patch update");
 
-/// The permissions of a node's agent. They combine the permissions of the kubelet and of kube-proxy, because the agent
-/// is also its node's service proxy and DNS server.
+/// The permissions of a kubelet.
 pub(super) const NODE: &[CompactRule] = &[
     ("authentication.k8s.io", "tokenreviews", "create"),
     ("authorization.k8s.io", "subjectaccessreviews localsubjectaccessreviews", "create"),
     ("core", "services", READ),
-    ("discovery.k8s.io", "endpointslices", READ),
     ("core", "nodes", "create get list watch update patch"),
     ("core", "nodes/status", "update patch"),
     EVENTS,
@@ -39,8 +37,10 @@ pub(super) const NODE: &[CompactRule] = &[
 ];
 
 /// Additional permissions for nodes. Kubernetes' `system:node` role lacks them: a kubelet polls its pods'
-/// PersistentVolumeClaims to see whether a volume has been expanded, whereas Kybern's agent watches the claims.
-pub(super) const NODE_WATCHES: &[CompactRule] = &[("core", "persistentvolumeclaims", "list watch")];
+/// PersistentVolumeClaims to see whether a volume has been expanded, whereas Kybern's agent watches the claims. The
+/// agent is also its node's service proxy and DNS server.
+pub(super) const NODE_WATCHES: &[CompactRule] =
+    &[("core", "persistentvolumeclaims", "list watch"), ("discovery.k8s.io", "endpointslices", READ)];
 
 /// The permissions of kube-proxy, for clusters that deploy it separately.
 const NODE_PROXIER: &[CompactRule] = &[
@@ -53,8 +53,10 @@ const NODE_PROXIER: &[CompactRule] = &[
 
 const SCHEDULER: &[CompactRule] = &[
     EVENTS,
-    ("coordination.k8s.io", "leases", "create get list update watch"),
-    ("coordination.k8s.io", "leases=kube-scheduler", "get update"),
+    ("coordination.k8s.io", "leases", "create"),
+    ("coordination.k8s.io", "leases=kube-scheduler", "get list update watch"),
+    ("coordination.k8s.io", "leasecandidates", "create delete deletecollection get list patch update watch"),
+    ("core", "pods/finalizers", "update"),
     ("core", "nodes", READ),
     ("core", "pods", "delete get list watch"),
     ("core", "bindings pods/binding", "create"),
@@ -76,7 +78,8 @@ const SCHEDULER: &[CompactRule] = &[
 
 const CONTROLLER_MANAGER: &[CompactRule] = &[
     EVENTS,
-    ("coordination.k8s.io", "leases", "create get list update watch"),
+    ("coordination.k8s.io", "leases", "create"),
+    ("coordination.k8s.io", "leases=kube-controller-manager", "get update"),
     ("core", "secrets serviceaccounts", "create"),
     ("core", "secrets", "delete"),
     ("core", "configmaps namespaces secrets serviceaccounts", "get"),
@@ -104,11 +107,14 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
     ("system:discovery", DISCOVERY),
     (
         "system:monitoring",
-        &[(
-            NON_RESOURCE_URLS,
-            "/flagz /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/* /statusz",
-            "get",
-        )],
+        &[
+            (
+                NON_RESOURCE_URLS,
+                "/flagz /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/* /statusz",
+                "get",
+            ),
+            ("core", "nodes/metrics", "get"),
+        ],
     ),
     (
         "system:basic-user",
@@ -138,7 +144,7 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
             ("authorization.k8s.io", "subjectaccessreviews", "create"),
         ],
     ),
-    ("system:kube-aggregator", &[("core", "endpoints services", READ), ("discovery.k8s.io", "endpointslices", READ)]),
+    ("system:kube-aggregator", &[("core", "endpoints services", READ)]),
     ("system:kube-controller-manager", CONTROLLER_MANAGER),
     ("system:kube-scheduler", SCHEDULER),
     ("system:volume-scheduler", VOLUME_SCHEDULER),
@@ -220,6 +226,7 @@ const VIEW: &[CompactRule] = &[
         READ,
     ),
     ("core", "namespaces", READ),
+    ("events.k8s.io", "events", READ),
     ("discovery.k8s.io", "endpointslices", READ),
     (
         "apps",
@@ -263,6 +270,7 @@ const EDIT: &[CompactRule] = &[
     ),
     ("autoscaling", "horizontalpodautoscalers", WRITE),
     ("batch", "cronjobs jobs", WRITE),
+    ("events.k8s.io", "events", WRITE),
     (
         "extensions",
         "daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies \

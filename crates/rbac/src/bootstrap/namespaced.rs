@@ -3,6 +3,8 @@
 use super::{CompactRule, GROUP_VERSION, expand_rules, metadata};
 use kybern_json::{Value, json};
 
+const LEADER_ELECTION: CompactRule = ("coordination.k8s.io", "leases leasecandidates", "create get list update watch");
+
 /// Each entry has the namespace, the name and the rules of a Role.
 const ROLES: &[(&str, &str, &[CompactRule])] = &[
     (
@@ -30,12 +32,16 @@ const ROLES: &[(&str, &str, &[CompactRule])] = &[
     (
         "kube-system",
         "system::leader-locking-kube-controller-manager",
-        &[("core", "configmaps", "watch"), ("core", "configmaps=kube-controller-manager", "get update")],
+        &[
+            ("core", "configmaps", "watch"),
+            ("core", "configmaps=kube-controller-manager", "get update"),
+            LEADER_ELECTION,
+        ],
     ),
     (
         "kube-system",
         "system::leader-locking-kube-scheduler",
-        &[("core", "configmaps", "watch"), ("core", "configmaps=kube-scheduler", "get update")],
+        &[("core", "configmaps", "watch"), ("core", "configmaps=kube-scheduler", "get update"), LEADER_ELECTION],
     ),
     // Nodes read `kybern-certificates` during a CA rotation. They read the other two ConfigMaps to authenticate clients
     // of the kubelet API.
