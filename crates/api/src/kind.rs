@@ -449,6 +449,14 @@ pub trait Strategy: Send + Sync + 'static {
     fn tracks_generation(&self, def: &KindDef) -> bool {
         def.has_status()
     }
+    /// True when a new object starts at generation 1. Otherwise, it has none until its spec changes.
+    fn starts_with_generation(&self, def: &KindDef) -> bool {
+        self.tracks_generation(def)
+    }
+    /// True when an object that is created without a name is named with a UUID.
+    fn has_optional_name(&self) -> bool {
+        false
+    }
     /// Returns the grace period of a deletion in seconds; None for kinds without graceful deletion. `requested` is the
     /// value from DeleteOptions.
     fn grace_period(&self, _obj: &Value, _requested: Option<i64>) -> Option<i64> {

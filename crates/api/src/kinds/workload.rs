@@ -63,3 +63,15 @@ pub(super) fn name_warning(obj: &Value, old: Option<&Value>, usage: &str) -> Opt
         )
     })
 }
+
+/// Returns the number in an annotation that replaces a field of an older API version, and rejects any other text.
+pub(super) fn integer_annotation(root: &Field<'_, '_>, key: &str, out: &mut Causes) -> Option<i64> {
+    let metadata = root.field("metadata");
+    let annotations = metadata.field("annotations");
+    let annotation = annotations.entry(key);
+    let number = annotation.text().parse::<i64>().ok();
+    if annotation.is_set() && number.is_none() {
+        annotation.invalid("must be an integer", out);
+    }
+    number
+}

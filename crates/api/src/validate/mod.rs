@@ -8,6 +8,7 @@ mod data;
 mod domain_path;
 mod downward_api;
 mod env;
+mod equal_quantities;
 pub mod field;
 mod go_struct;
 mod json_annotations;
@@ -43,6 +44,7 @@ pub use addresses::{
 pub(crate) use conditions::validate_conditions;
 pub use data::{Encoding, data_keys_and_size, immutable_data};
 pub(crate) use domain_path::validate_domain_prefixed_path;
+pub use equal_quantities::with_notation_of;
 pub use field::Field;
 pub use go_struct::{GoStruct, GoType};
 pub(crate) use json_annotations::node_annotations;

@@ -10,7 +10,15 @@ use std::collections::HashMap;
 /// Validates an object's metadata and the rules of its kind, and returns the warnings that were found along the way.
 /// On update, errors that `old` has too are not reported.
 pub fn object(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) -> Vec<String> {
+    let errors_before = out.len();
     let warnings = validate_all_rules(ctx, obj, old, out);
+    // The rules compare values as text, which is enough for nearly all updates.
+    let equivalent_old = old.filter(|_| !out.is_empty()).and_then(|old| super::with_notation_of(ctx.def, old, obj));
+    let old = equivalent_old.as_ref().or(old);
+    if equivalent_old.is_some() {
+        out.truncate(errors_before);
+        validate_all_rules(ctx, obj, old, out);
+    }
     // A custom resource is ratcheted by its schema. Its transition rules may reject a value for being unchanged.
     if let Some(old) = old.filter(|_| !out.is_empty() && !ctx.def.is_custom())
         && (!may_be_incomplete(out) || differs_only_in_metadata(obj, old))

@@ -45,3 +45,17 @@ cases:
   - "spec.rules[0].resourceRules[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must not specify other resources"
   - "spec.rules[0].resourceRules[0].namespaces[0]: Invalid value: \"a.b\": each member of this list must be '*' or a DNS-1123 label; ..."
   - "spec.rules[0].nonResourceRules[0].verbs: Invalid value: [\"*\",\"get\"]: if '*' is present, must not specify other verbs"
+- name: invalid URLs
+  set: [[/spec/rules/0/nonResourceRules, [{verbs: [get], nonResourceURLs: ["/a*", /a//b, a, /a b, /, "/a/*"]}]]]
+  expect:
+  - 'spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: "/a*": wildcard can only do suffix matching'
+  - 'spec.rules[0].nonResourceRules[0].nonResourceURLs[1]: Invalid value: "/a//b": must not contain double slash'
+  - 'spec.rules[0].nonResourceRules[0].nonResourceURLs[2]: Invalid value: "a": must start with slash'
+  - 'spec.rules[0].nonResourceRules[0].nonResourceURLs[3]: Invalid value: "/a b": must not contain white-space'
+- name: only the name of a service account may be a wildcard
+  set: [[/spec/rules/0/subjects, [{kind: ServiceAccount, serviceAccount: {name: "*", namespace: "*"}}]]]
+  expect: ['spec.rules[0].subjects[0].serviceAccount.namespace: Invalid value: "*": a lowercase RFC 1123 label...']
+- name: conditions need distinct types
+  subresource: status
+  update: [[/status, {conditions: [{type: A}, {type: A}, {status: "True"}]}]]
+  expect: ['status.conditions[1].type: Duplicate value: "A"', "status.conditions[2].type: Required value"]

@@ -74,3 +74,7 @@ cases:
 - name: an invalid container name
   set: [[/spec/metrics/0, {type: ContainerResource, containerResource: {name: cpu, container: C, target: {type: Utilization, averageUtilization: 50}}}]]
   expect: ["spec.metrics[0].containerResource.container: Invalid value: \"C\": a lowercase RFC 1123 label..."]
+- name: the version of a described object is checked, but not the selector of its metric
+  set:
+  - [/spec/metrics, [{type: Object, object: {describedObject: {apiVersion: a/b/c, kind: K, name: a}, metric: {name: m, selector: {matchLabels: {a: b c}}}, target: {type: Value, value: "1"}}}]]
+  expect: ['spec.metrics[0].object.describedObject.apiVersion: Invalid value: "a/b/c": unexpected GroupVersion string: a/b/c']

@@ -134,6 +134,7 @@ cases:
   update: [[/spec/template/spec/nodeSelector, {a: b}]]
   expect: ["spec.template: Invalid value: ..."]
 - name: scheduling fields of a suspended job may change
+  since: "1.36"
   set: [[/spec/suspend, true], [/spec/template/spec/affinity, {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {matchExpressions: [{key: a, operator: Exists}]}}]}}]]
   update:
   - [/spec/template/spec/nodeSelector, {a: b}]

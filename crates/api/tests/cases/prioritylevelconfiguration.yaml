@@ -23,3 +23,7 @@ cases:
   - "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer"
   - "spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive"
   - "spec.limited.borrowingLimitPercent: Invalid value: -1: if specified, must be a non-negative integer"
+- name: conditions need distinct types
+  subresource: status
+  update: [[/status, {conditions: [{type: A}, {type: A}, {status: "True"}]}]]
+  expect: ['status.conditions[1].type: Duplicate value: "A"', "status.conditions[2].type: Required value"]

@@ -22,3 +22,6 @@ cases:
 - name: the handler is immutable
   update: [[/handler, kata]]
   expect: ['handler: Invalid value: "kata": field is immutable']
+- name: duplicate tolerations
+  set: [[/scheduling, {tolerations: [{key: a, operator: Exists, effect: NoExecute}, {key: a, operator: Exists, effect: NoExecute, tolerationSeconds: 3}]}]]
+  expect: ['scheduling.tolerations[1]: Duplicate value: {"Key":"a","Operator":"Exists","Value":"","Effect":"NoExecute","TolerationSeconds":3}']

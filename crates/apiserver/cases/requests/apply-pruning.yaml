@@ -109,3 +109,12 @@
   - {manager: other, create: {spec: {map: {}}}}
   - apply: {spec: {x: 1, map: {a: b}}}
   - {apply: {spec: {x: 1}}, values: {/spec: {x: 1, map: {}}}}
+- name: a block that another manager has created goes with its last field
+  kind: PodTemplate
+  steps:
+  - manager: other
+    create: {template: {spec: {containers: [{name: c, image: i, env: [{name: E, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]}]}}}
+  - force: true
+    apply: {template: {spec: {containers: [{name: c, env: [{name: E, valueFrom: {fieldRef: {apiVersion: v1, fieldPath: metadata.uid}}}]}]}}}
+  - apply: {template: {spec: {containers: [{name: c, env: [{name: E, value: x}]}]}}}
+    values: {/template/spec/containers/0/env: [{name: E, value: x}]}

@@ -265,7 +265,7 @@ fn meta_definition(name: &str) -> Option<String> {
 
 /// Returns a group's name in camel case: `core`, `apps`, `rbacAuthorization`.
 fn camel_case_group(group: &str) -> String {
-    let mut labels = group.trim_end_matches(".k8s.io").split('.');
+    let mut labels = group.trim_end_matches(".k8s.io").split(['.', '-']);
     let first = labels.next().filter(|g| !g.is_empty()).unwrap_or("core");
     labels.fold(first.to_owned(), |word, label| word + &capitalize(label))
 }
@@ -280,4 +280,12 @@ fn definition_of(group: &str, version: &str, kind: &str) -> Option<String> {
         d.gvk.as_ref().is_some_and(|g| g.group == group && g.version == version && g.kind == kind)
     };
     schema::all().iter().find(has_gvk).map(|d| d.name.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn hyphens_in_a_group_separate_words() {
+        assert_eq!(super::camel_case_group("my-a.x-k8s.io"), "myAXK8sIo");
+    }
 }

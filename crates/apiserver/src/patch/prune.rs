@@ -3,6 +3,9 @@
 //! A value goes if the manager applied it before and nobody owns it now, and it takes everything below it along,
 //! defaults included. A *declared* field, which is one that the schema names, counts as applied or owned as soon as
 //! something below it does. List items and map keys count only if they are members of the set themselves.
+//!
+//! A declared object that loses its last field becomes null, even if it has an owner. In a custom resource, it stays
+//! empty unless it is abandoned, because Kubernetes would reject its own null there.
 
 use crate::managed_fields::{FieldSet, FieldTree, ManagedFieldsEntry, item_key};
 use kybern_api::schema::{ANY, SchemaNode};
@@ -24,7 +27,10 @@ pub(super) fn prune(
             && entry.subresource == current.subresource
             && has_unknown_fields(node, &FieldTree::of(&entry.fields))
     };
-    let pruner = Pruner { keeps_unowned_fields: other_entries.iter().any(has_renamed_fields) };
+    let pruner = Pruner {
+        keeps_unowned_fields: other_entries.iter().any(has_renamed_fields),
+        is_builtin: node.definition().is_some_and(|definition| definition.omit_empty),
+    };
     let owned = FieldSet::union_of(other_entries.iter().chain([current]).map(|entry| entry.fields.clone()).collect());
     let (previous, owned) = (FieldTree::of(&previous.fields), FieldTree::of(&owned));
     // `metadata` itself always stays, because it holds the name, which has no owner.
@@ -51,6 +57,7 @@ struct Pruner {
     /// True if another manager owns fields under the names that they have in another API version. A field that seems to
     /// have no owner may be one of those, so a declared field is then removed only if nothing is left in it.
     keeps_unowned_fields: bool,
+    is_builtin: bool,
 }
 
 /// A value's place in the schema.
@@ -158,7 +165,15 @@ impl Pruner {
         if is_abandoned && (!self.keeps_unowned_fields || previous.is_member()) {
             return false;
         }
+        let had_fields = value.as_object().is_some_and(|map| !map.is_empty());
         self.prune_below(position.node, value, previous, owned);
-        !(is_abandoned && (super::nulls::is_empty_collection(value) || position.node.is_atomic_for(value)))
+        let is_empty = super::nulls::is_empty_collection(value);
+        if is_abandoned && (is_empty || position.node.is_atomic_for(value)) {
+            return false;
+        }
+        if self.is_builtin && position.is_declared && had_fields && is_empty {
+            *value = Value::Null;
+        }
+        true
     }
 }

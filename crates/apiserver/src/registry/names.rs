@@ -28,6 +28,10 @@ pub fn assign_name(def: &KindDef, tree: &mut Value, ids: &dyn IdGenerator) -> Re
         return Ok(NameOrigin::Explicit);
     }
     if metadata::text(tree, "generateName").is_empty() {
+        if def.strategy.has_optional_name() {
+            metadata::fields_mut(tree).insert("name".into(), ids.uid().into());
+            return Ok(NameOrigin::Explicit);
+        }
         let cause = Cause {
             reason: "FieldValueRequired".into(),
             message: "Required value: name or generateName is required".into(),

@@ -105,7 +105,7 @@ impl ObjectWriter<'_> {
     /// Sets the fields that the server, not the client, determines for a new object.
     fn set_system_fields(&self, obj: &mut Value, uid: String) {
         let def = self.resource.def();
-        metadata::fill_system_fields(obj, uid, self.auth.now, def.strategy.tracks_generation(def));
+        metadata::fill_system_fields(obj, uid, self.auth.now, def.strategy.starts_with_generation(def));
         if def.has_status() && !def.strategy.keeps_status_on_create() {
             codec::reset_status(def, obj);
         }
@@ -225,7 +225,11 @@ impl ObjectWriter<'_> {
         self.check_claim_status_access(&obj, &old.tree).await?;
         self.run_validating_admission(Operation::Update, &obj, Some(&old.tree)).await?;
         let tracks_generation = self.subresource != "status" && def.strategy.tracks_generation(def);
-        if tracks_generation && def.strategy.spec_changed(&obj, &old.tree) {
+        if tracks_generation
+            && def.strategy.spec_changed(&obj, &old.tree)
+            && kybern_api::validate::with_notation_of(def, &old.tree, &obj)
+                .is_none_or(|old| def.strategy.spec_changed(&obj, &old))
+        {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
             metadata::fields_mut(&mut obj).insert("generation".into(), generation.into());
         }

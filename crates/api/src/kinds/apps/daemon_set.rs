@@ -60,7 +60,12 @@ impl Strategy for DaemonSet {
         }
     }
     /// Updates the template generation annotation, which older clients read.
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+    fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        let requested = obj["metadata"]["annotations"][TEMPLATE_GENERATION].as_str().unwrap_or_default();
+        if ctx.subresource.is_empty() && !requested.is_empty() && requested.parse::<i64>().is_err() {
+            // Validation rejects it.
+            return;
+        }
         let template_generation = |obj: &Value| {
             let annotations = tree::at(obj, "metadata.annotations")?;
             annotations.get(TEMPLATE_GENERATION)?.as_str()?.parse::<i64>().ok().filter(|n| *n > 0)
@@ -68,6 +73,8 @@ impl Strategy for DaemonSet {
         let generation = match old {
             None => template_generation(obj).unwrap_or(1),
             Some(old) => {
+                let equivalent_old = validate::with_notation_of(ctx.def, old, obj);
+                let old = equivalent_old.as_ref().unwrap_or(old);
                 let is_template_changed = tree::at(obj, "spec.template") != tree::at(old, "spec.template");
                 template_generation(old).unwrap_or(1).saturating_add(is_template_changed.into())
             }
@@ -84,6 +91,7 @@ impl Strategy for DaemonSet {
             return validate_status(&root.field("status"), old, out);
         }
         let spec = root.field("spec");
+        workload::integer_annotation(&root, TEMPLATE_GENERATION, out);
         validate::immutable_selector(&spec, old, out);
         validate::selectors::optional_workload_selector(&spec, "daemonset", out);
         validate::template(&spec.field("template"), TemplateOwner::LongRunning("DaemonSet"), out);

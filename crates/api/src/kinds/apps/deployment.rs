@@ -73,6 +73,9 @@ impl Strategy for Deployment {
             deadline.invalid("must be greater than minReadySeconds", out);
         }
         validate::immutable_selector(&spec, old, out);
+        if let Some(revision) = workload::integer_annotation(&root, "deprecated.deployment.rollback.to", out) {
+            spec.field("rollback").field("version").with_value(&Value::from(revision)).not_negative(out);
+        }
     }
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         Vec::from_iter(workload::name_warning(obj, old, workload::POD_NAMES))

@@ -175,8 +175,11 @@ fn set_update_strategy_defaults(strategy: &mut Value) {
 }
 
 fn set_claim_template_defaults(claim: &mut Value) {
-    tree::set_default(claim, "apiVersion", "v1");
-    tree::set_default(claim, "kind", "PersistentVolumeClaim");
+    for (key, value) in [("apiVersion", "v1"), ("kind", "PersistentVolumeClaim")] {
+        if claim.is_object() && claim[key] != value {
+            claim[key] = value.into();
+        }
+    }
     if let Some(spec) = claim.get_mut("spec") {
         tree::set_if_absent(spec, "volumeMode", "Filesystem");
     }

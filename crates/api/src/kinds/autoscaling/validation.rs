@@ -4,7 +4,6 @@ use crate::kind::Causes;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
 use crate::validate::quantities::quantity;
-use crate::validate::selectors::validate_label_selector;
 use crate::validate::{Field, quantities};
 
 /// Maximum stabilization window in seconds.
@@ -63,15 +62,20 @@ pub(super) fn validate_spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool
 /// # Errors
 /// Returns the validation message if the version lacks a required group or has more than one slash.
 fn validate_target_version(api_version: &str, kind: &str) -> Result<(), String> {
-    if api_version.matches('/').count() > 1 {
-        return Err(format!("unexpected GroupVersion string: {api_version}"));
-    }
+    validate_group_version(api_version)?;
     let has_group = api_version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
     if has_group || kind == "ReplicationController" {
         Ok(())
     } else {
         Err("apiVersion must specify API group".to_owned())
     }
+}
+
+fn validate_group_version(api_version: &str) -> Result<(), String> {
+    if api_version.matches('/').count() > 1 {
+        return Err(format!("unexpected GroupVersion string: {api_version}"));
+    }
+    Ok(())
 }
 
 /// Validates the kind and name of an object reference.
@@ -145,7 +149,12 @@ fn validate_custom_metric_target(source: &Field<'_, '_>, source_name: &str, targ
         return;
     }
     if source_name == "object" {
-        validate_reference(&source.field("describedObject"), out);
+        let object = source.field("describedObject");
+        validate_reference(&object, out);
+        let api_version = object.field("apiVersion");
+        if let Err(reason) = validate_group_version(api_version.text()) {
+            api_version.invalid(&reason, out);
+        }
     }
     if !value.is_present() && !average_value.is_present() {
         let message = match source_name {
@@ -166,7 +175,6 @@ fn validate_metric_identifier(metric: &Field<'_, '_>, out: &mut Causes) {
     } else {
         name.invalid_each(names::path_segment(name.text()), out);
     }
-    validate_label_selector(&metric.field("selector"), out);
 }
 
 fn validate_metric_target(target: &Field<'_, '_>, out: &mut Causes) {

@@ -18,6 +18,9 @@ pub(super) fn kind_def() -> KindDef {
 struct LimitRange;
 
 impl Strategy for LimitRange {
+    fn has_optional_name(&self) -> bool {
+        true
+    }
     fn set_defaults(&self, obj: &mut Value) {
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::for_each(spec, "limits", |limit| {

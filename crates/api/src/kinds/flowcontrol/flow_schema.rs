@@ -41,7 +41,7 @@ impl Strategy for FlowSchema {
 
     fn validate(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         if ctx.subresource == "status" {
-            return;
+            return super::validate_status(&Field::root(obj).field("status"), out);
         }
         let root = Field::root(obj);
         let (spec, metadata) = (root.field("spec"), root.field("metadata"));
@@ -89,7 +89,22 @@ fn validate_rule(rule: &Field<'_, '_>, out: &mut Causes) {
         let paths = rule.field("nonResourceURLs");
         validate_not_empty(&paths, "nonResourceURLs must contain at least one value", out);
         validate_wildcard_is_alone(&paths, "non-resource URLs", out);
+        if !has_wildcard(&paths) {
+            paths.items().for_each(|path| validate_url_path(&path, out));
+        }
     }
+}
+
+fn validate_url_path(path: &Field<'_, '_>, out: &mut Causes) {
+    let problem = match path.text() {
+        "" => "must not be empty",
+        text if !text.starts_with('/') => "must start with slash",
+        text if text.contains(' ') => "must not contain white-space",
+        text if text.contains("//") => "must not contain double slash",
+        text if text.strip_suffix("/*").unwrap_or(text).contains('*') => "wildcard can only do suffix matching",
+        _ => return,
+    };
+    path.invalid(problem, out);
 }
 
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
@@ -157,7 +172,10 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
         } else if field.is_present() {
             field.field("name").require(out);
             if candidate_kind == "ServiceAccount" {
-                field.field("namespace").require(out);
+                if field.field("name").text() != "*" {
+                    field.field("name").validate_if_set(names::subdomain, out);
+                }
+                field.field("namespace").require_valid(names::label, out);
             }
         } else {
             field.required(&format!("{key} is required when subject kind is '{candidate_kind}'"), out);

@@ -54,7 +54,7 @@ impl Strategy for PriorityLevelConfiguration {
 
     fn validate(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         if ctx.subresource == "status" {
-            return;
+            return super::validate_status(&Field::root(obj).field("status"), out);
         }
         let root = Field::root(obj);
         let (spec, metadata) = (root.field("spec"), root.field("metadata"));

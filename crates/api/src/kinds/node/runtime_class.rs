@@ -3,9 +3,11 @@
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
 use crate::meta::{self, names};
+use crate::tree;
 use crate::validate;
-use crate::validate::Field;
+use crate::validate::{Field, GoStruct, GoType};
 use kybern_json::{Value, json};
+use std::collections::HashSet;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses")
@@ -30,6 +32,7 @@ impl Strategy for RuntimeClass {
         let scheduling = root.field("scheduling");
         meta::validate_labels(&scheduling.field("nodeSelector"), out);
         validate::tolerations(&scheduling.field("tolerations"), out);
+        reject_duplicate_tolerations(&scheduling.field("tolerations"), out);
         if let Some(old) = old {
             root.field("handler").immutable(&Field::root(old).field("handler"), out);
         }
@@ -40,4 +43,21 @@ impl Strategy for RuntimeClass {
 fn validate_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     let resources = json!({"limits": overhead.field("podFixed").value});
     validate::quantities::container_resources(&overhead.with_value(&resources), out);
+}
+
+const TOLERATION_STRUCT: GoStruct = GoStruct(&[
+    ("key", "Key", GoType::Text),
+    ("operator", "Operator", GoType::Text),
+    ("value", "Value", GoType::Text),
+    ("effect", "Effect", GoType::Text),
+    ("tolerationSeconds", "TolerationSeconds", GoType::Nullable),
+]);
+
+fn reject_duplicate_tolerations(tolerations: &Field<'_, '_>, out: &mut Causes) {
+    let mut seen = HashSet::new();
+    for toleration in tolerations.items() {
+        if !seen.insert(["key", "operator", "value", "effect"].map(|key| tree::text(toleration.value, key))) {
+            toleration.duplicate_struct(&TOLERATION_STRUCT, out);
+        }
+    }
 }

@@ -75,6 +75,12 @@ impl Strategy for CsiDriver {
         attach_required.immutable(&old.field("attachRequired"), out);
         modes.immutable(&old.field("volumeLifecycleModes"), out);
     }
+    fn tracks_generation(&self, _def: &KindDef) -> bool {
+        true
+    }
+    fn starts_with_generation(&self, _def: &KindDef) -> bool {
+        false
+    }
     fn returns_deleted_object(&self) -> bool {
         true
     }
