@@ -10,13 +10,16 @@ pub mod members;
 mod nodes;
 pub mod overview;
 mod pods;
+mod scheduling;
 mod servers;
 mod state;
 mod volumes;
+mod workloads;
 
 pub use nodes::is_ready;
 pub use pods::{PodCounts, count_pods};
 pub use state::{ClusterState, ServerState};
+pub use volumes::is_claim_failing;
 
 use jiff::{SignedDuration, Timestamp};
 use kybern_json::Value;
@@ -35,6 +38,8 @@ pub struct Problem {
     pub remedy: String,
     /// The affected API object, or one of them if there are several. `None` for servers and manifests.
     pub object: Option<ObjectReference>,
+    /// The names of the other affected objects, which have the same kind and namespace.
+    pub other_names: Vec<String>,
 }
 
 /// Identifies an API object.
@@ -50,7 +55,13 @@ pub struct ObjectReference {
 
 impl Problem {
     fn new(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { subject: subject.into(), cause: cause.into(), remedy: remedy.into(), object: None }
+        Self {
+            subject: subject.into(),
+            cause: cause.into(),
+            remedy: remedy.into(),
+            object: None,
+            other_names: Vec::new(),
+        }
     }
 
     /// Sets the affected object.
@@ -71,7 +82,7 @@ impl std::fmt::Display for Problem {
 
 /// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let finders: [fn(&ClusterState) -> Vec<Problem>; 9] = [
+    let finders: [fn(&ClusterState) -> Vec<Problem>; 10] = [
         servers::find_problems,
         nodes::find_problems,
         extensions::find_problems,
@@ -80,6 +91,7 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
         manifests::find_problems,
         volumes::find_problems,
         pods::find_problems,
+        workloads::find_problems,
         load_balancers::find_problems,
     ];
     finders.iter().flat_map(|find| find(state)).collect()
@@ -107,6 +119,22 @@ fn qualified_name(object: &Value) -> String {
         Some(namespace) => format!("{namespace}/{}", text(&metadata["name"])),
         None => text(&metadata["name"]).to_owned(),
     }
+}
+
+/// Returns the kubectl arguments that identify an object in a namespace.
+fn kubectl_args(object: &Value) -> String {
+    let metadata = &object["metadata"];
+    format!("-n {} {}", text(&metadata["namespace"]), text(&metadata["name"]))
+}
+
+/// Returns the reference to an object's controller.
+fn controller_of(object: &Value) -> Option<&Value> {
+    items(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)
+}
+
+/// Returns a condition if its status is True.
+fn true_condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {
+    condition(object, r#type).filter(|condition| condition["status"] == "True")
 }
 
 fn condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {

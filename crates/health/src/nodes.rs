@@ -1,20 +1,26 @@
 //! Finds problems with nodes.
 
 use super::servers::MAX_CLOCK_OFFSET_MS;
-use super::{ClusterState, Problem, condition, items, qualified_name, text, time, truncate_message};
+use super::{ClusterState, Problem, condition, items, qualified_name, text, time, true_condition, truncate_message};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ipnet::IpNet;
+use kybern_authn::pki::CertificateRequest;
 use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// Age in milliseconds up to which a Lease shows that its agent is running.
+const FRESH_LEASE_MS: i64 = 25_000;
+/// Selects the requests with which machines join as nodes.
+pub(super) const REQUEST_SELECTOR: &str = "spec.signerName=kubernetes.io/kube-apiserver-client-kubelet";
 /// The node conditions that indicate a problem, each with the cause and the remedy.
 const PROBLEM_CONDITIONS: [(&str, &str, &str); 4] = [
     (
         "DiskPressure",
         "is out of disk space, so it evicts pods and accepts no new ones",
-        "free some disk space there, for example with `kybern image prune --containerd /run/kybern/containerd.sock`",
+        "free or add disk space there; volumes can exceed their size, so look at `du -sh /var/lib/kybern/storage/*`",
     ),
     (
         "MemoryPressure",
@@ -32,7 +38,61 @@ pub fn is_ready(node: &Value) -> bool {
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let nodes = state.list("nodes").iter();
-    nodes.flat_map(|node| check_node(node, state)).chain(find_stale_pod_addresses(state)).collect()
+    let requests = pending_requests(state);
+    nodes.flat_map(|node| check_node(node, &requests, state)).chain(find_stale_pod_addresses(state)).collect()
+}
+
+/// Returns the name of the newest undecided request to join, by the name of the node.
+fn pending_requests(state: &ClusterState) -> BTreeMap<String, &str> {
+    let requests = state.list("certificatesigningrequests").iter();
+    let mut pending: Vec<&Value> =
+        requests.filter(|request| items(&request["status"]["conditions"]).is_empty()).collect();
+    pending.sort_by_key(|request| time(&request["metadata"]["creationTimestamp"]));
+    let node_of = |request: &Value| {
+        let parsed = CertificateRequest::from_pem(&STANDARD.decode(text(&request["spec"]["request"])).ok()?).ok()?;
+        Some(parsed.common_name()?.strip_prefix("system:node:")?.to_owned())
+    };
+    let by_node =
+        pending.into_iter().filter_map(|request| Some((node_of(request)?, text(&request["metadata"]["name"]))));
+    // The name is shown in a command, and the API allows nearly any character in it.
+    by_node.filter(|(_, name)| kybern_api::meta::names::config_key(name).is_empty() && !name.starts_with('-')).collect()
+}
+
+/// Returns why a node's state is unknown, and the remedy. `request` is a pending request to join under its name.
+fn explain_unknown_node(node: &Value, request: Option<&str>, state: &ClusterState) -> (String, String) {
+    let name = text(&node["metadata"]["name"]);
+    if lease_age_ms(name, state).is_some_and(|age| age.abs() < FRESH_LEASE_MS) {
+        return (
+            "its agent is connected, but has not reported the node's status yet".into(),
+            "wait; if it lasts, run `systemctl restart kybern-agent` there, which keeps the pods running".into(),
+        );
+    }
+    if let Some(request) = request {
+        return (
+            "a new machine with its name waits for approval".into(),
+            format!(
+                "if your agent's log names this request, copy the files of its volumes back, and run \
+                 `kubectl certificate approve {request}`"
+            ),
+        );
+    }
+    let address = internal_address(node);
+    let has_address = |other: &&Value| address.is_some() && is_ready(other) && internal_address(other) == address;
+    if let Some(other) = state.list("nodes").iter().find(has_address) {
+        return (
+            format!("the node {} has its address", text(&other["metadata"]["name"])),
+            format!("if the machine has joined again under that name, run `kubectl delete node {name}`"),
+        );
+    }
+    let remedy = format!(
+        "check that the machine runs kybern-agent and reaches the servers, and see `journalctl -u kybern-agent` there; \
+         if it is gone for good, run `kubectl delete node {name}`"
+    );
+    ("its agent does not report to the servers".into(), remedy)
+}
+
+fn internal_address(node: &Value) -> Option<&str> {
+    items(&node["status"]["addresses"]).iter().find(|address| address["type"] == "InternalIP")?["address"].as_str()
 }
 
 /// Reports each ready node that runs pods with addresses outside its pod ranges. A node gets other ranges if it is
@@ -69,7 +129,7 @@ fn find_stale_pod_addresses(state: &ClusterState) -> Vec<Problem> {
     stale_pods.into_iter().map(describe).collect()
 }
 
-fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
+fn check_node(node: &Value, requests: &BTreeMap<String, &str>, state: &ClusterState) -> Vec<Problem> {
     let name = text(&node["metadata"]["name"]);
     let problem =
         |cause: &str, remedy: &str| Problem::new(format!("node {name}"), cause, remedy).about("v1", "Node", node);
@@ -78,35 +138,29 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
         let message = ready.map(|ready| truncate_message(text(&ready["message"]))).unwrap_or_default();
         let is_unreachable = ready.is_none_or(|ready| ready["status"] == "Unknown");
         return vec![if is_unreachable {
-            problem(
-                "is not Ready: its agent does not report to the servers",
-                "start the machine and its kybern-agent service, and see `journalctl -u kybern-agent` there; if it is gone for good, `kubectl delete node`",
-            )
+            let (cause, remedy) = explain_unknown_node(node, requests.get(name).copied(), state);
+            problem(&format!("is not Ready: {cause}"), &remedy)
         } else {
             problem(&format!("is not Ready: {message}"), "see `journalctl -u kybern-agent` there")
         }];
     }
-    let has_condition = |name: &str| condition(node, name).is_some_and(|found| found["status"] == "True");
+    let has_condition = |name: &str| true_condition(node, name).is_some();
     let problem_conditions = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_condition(name));
     let mut problems: Vec<Problem> = problem_conditions.map(|(_, cause, remedy)| problem(cause, remedy)).collect();
-    if let Some(seconds) = clock_seconds_ahead(name, state) {
+    let knows_server_time = state.servers.iter().any(|server| server.clock_offset_ms.is_some());
+    if let Some(age) = lease_age_ms(name, state).filter(|age| knows_server_time && *age < -MAX_CLOCK_OFFSET_MS) {
+        let seconds = -age / 1_000;
         let cause = format!("has a clock that is {seconds} s ahead of the servers'");
         problems.push(problem(&cause, "synchronise it, for example with `timedatectl set-ntp true`"));
     }
     problems
 }
 
-/// Returns how many seconds a node's clock is ahead of the servers' clocks, if that exceeds `MAX_CLOCK_OFFSET_MS`. The
-/// node's time is taken from the `renewTime` in its Lease.
-fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
-    let is_node_lease =
-        |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;
-    let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
-    let servers =
-        state.servers.iter().filter(|server| !server.entry.api_address.is_empty() && server.problem.is_empty());
-    let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset_ms).max()?;
-    let ahead_ms = renew_time.as_millisecond() - server_time;
-    (ahead_ms > MAX_CLOCK_OFFSET_MS).then_some(ahead_ms / 1_000)
+/// Returns the time since a node renewed its Lease, by the servers' clocks. It is negative if the node's clock is ahead.
+fn lease_age_ms(node: &str, state: &ClusterState) -> Option<i64> {
+    let renew_time = time(&state.get("leases", LEASE_NAMESPACE, node)?["spec"]["renewTime"])?;
+    let offset_ms = state.servers.iter().filter_map(|server| server.clock_offset_ms).max().unwrap_or_default();
+    Some(state.now.as_millisecond() + offset_ms - renew_time.as_millisecond())
 }
 
 #[cfg(test)]
@@ -124,7 +178,7 @@ mod tests {
         let entry = ServerEntry { api_address: "10.0.0.1:6443".into(), ..ServerEntry::default() };
         ClusterState {
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
-            servers: vec![ServerState { entry, clock_offset_ms: 1_000, ..ServerState::default() }],
+            servers: vec![ServerState { entry, clock_offset_ms: Some(1_000), ..ServerState::default() }],
             objects: [("nodes", vec![node]), ("leases", vec![lease])].into(),
             ..ClusterState::default()
         }
@@ -136,8 +190,9 @@ mod tests {
         for (conditions, renew_time, expected) in [
             (&[("Ready", "True"), ("DiskPressure", "False")][..], now, ""),
             (&[("Ready", "False")], now, "node n is not Ready: no CNI; see"),
-            (&[("Ready", "Unknown")], now, "its agent does not report"),
-            (&[], now, "its agent does not report"),
+            (&[("Ready", "Unknown")], now, "its agent is connected, but"),
+            (&[("Ready", "Unknown")], "2025-12-31T23:59:00Z", "its agent does not report"),
+            (&[], "", "its agent does not report"),
             (&[("Ready", "True"), ("DiskPressure", "True")], now, "node n is out of disk space"),
             (&[("Ready", "True")], "2026-01-01T00:01:01Z", "has a clock that is 60 s ahead"),
         ] {
@@ -165,5 +220,26 @@ mod tests {
         assert_eq!(explain("10.42.1.5", false, "Running"), "");
         assert_eq!(explain("192.0.2.1", true, "Running"), "");
         assert_eq!(explain("10.42.0.5", false, "Succeeded"), "");
+    }
+
+    /// A request for `system:node:n`.
+    const REQUEST: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIHqMIGRAgEAMC8xFTATBgNVBAoMDHN5c3RlbTpub2RlczEWMBQGA1UEAwwNc3lz
+dGVtOm5vZGU6bjBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABPZBhZgorLwsS7In
+3DlvQ+7CfrZuJ78Z9QQN4sHnsMKFMt32mW1YFozoRwVCH5CcN2kLeFj47dnTwShp
+2PRemqWgADAKBggqhkjOPQQDAgNIADBFAiEA5G9gwS07AEw249T/I2/PE8hcEEEy
+cuokqmSFjDBesa0CIGfxMC/amx5SMeVsZ0Gu9YJiTtW8fJeacMlQ0ILAxD0Q
+-----END CERTIFICATE REQUEST-----
+";
+
+    #[test]
+    fn a_machine_that_waits_for_approval_is_named_only_if_the_node_is_down() {
+        for (ready, name, is_named) in [("Unknown", "join-1", true), ("Unknown", "$(a)", false), ("True", "b", false)] {
+            let mut state = state(&[("Ready", ready)], "");
+            let request = json!({"metadata": {"name": name}, "spec": {"request": STANDARD.encode(REQUEST)}});
+            state.objects.insert("certificatesigningrequests", vec![request]);
+            let problem = single_problem_text(&find_problems(&state));
+            assert_eq!(problem.contains(&format!("`kubectl certificate approve {name}`")), is_named, "{problem}");
+        }
     }
 }

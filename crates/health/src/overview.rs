@@ -2,8 +2,12 @@
 //!
 //! A server computes it for any user who asks, so the amount of data that is decoded has limits.
 
+use super::servers::NOT_READY;
 use super::state::RESOURCES;
-use super::{ClusterState, PodCounts, Problem, ServerState, certificates, condition, count_pods, find_problems, text};
+use super::{
+    ClusterState, PodCounts, Problem, ServerState, certificates, condition, controller_of, count_pods, find_problems,
+    text, volumes, workloads,
+};
 use jiff::Timestamp;
 use kybern_api::meta::time::rfc3339;
 use kybern_api::object::Object;
@@ -11,12 +15,14 @@ use kybern_client::transport::{Resource, Selection};
 use kybern_json::{Value, json};
 use kybern_manifests::record::ManifestRecord;
 
+/// The URL path of the overview.
+pub const PATH: &str = "/kybern/v1/overview";
 /// The name of the list that holds the records of the manifests.
 pub const MANIFESTS: &str = "manifests";
-/// The resources whose objects belong to a namespace.
+/// The resources whose objects belong to a namespace, besides the workloads.
 const NAMESPACED: [&str; 6] = ["pods", "persistentvolumeclaims", "services", "events", "secrets", "endpointslices"];
-/// The cluster-scoped resources that explain problems within a namespace.
-const SHARED: [&str; 2] = ["nodes", "storageclasses"];
+/// The other resources that explain problems within a namespace.
+const SHARED: [&str; 5] = ["certificatesigningrequests", "leases", "nodes", "persistentvolumes", "storageclasses"];
 /// Limits for a list that is decoded at all.
 const MAX_DECODED: Size = Size { objects: 20_000, bytes: 256 << 20 };
 /// Limits for the objects of a list that are kept whole. Some checks compare each of them with all objects of another
@@ -56,9 +62,8 @@ pub type NamedList = (&'static str, Result<Vec<Object>, Unchecked>);
 pub fn required_lists(namespace: &str) -> Vec<(&'static str, Resource, Selection)> {
     let mut lists = Vec::new();
     for (group, version, plural, fields) in RESOURCES {
-        let is_namespaced = NAMESPACED.contains(&plural);
-        // Leases only serve to compare the clocks, which the overview does not do.
-        if plural != "leases" && (namespace.is_empty() || is_namespaced || SHARED.contains(&plural)) {
+        let is_namespaced = NAMESPACED.contains(&plural) || workload_kind(plural).is_some();
+        if namespace.is_empty() || is_namespaced || SHARED.contains(&plural) {
             let namespace = if is_namespaced { namespace } else { "" };
             let selection = Selection { namespace: namespace.into(), fields: fields.into(), labels: String::new() };
             lists.push((plural, Resource::new(group, version, plural), selection));
@@ -73,7 +78,7 @@ pub fn required_lists(namespace: &str) -> Vec<(&'static str, Resource, Selection
 /// Returns the overview as JSON. `servers` is `None` if the user may not list them.
 pub fn summarize(now: Timestamp, has_quorum: bool, servers: Option<Vec<ServerState>>, lists: Vec<NamedList>) -> Value {
     let servers_json = servers.as_ref().map(|servers| {
-        let items: Vec<Value> = servers.iter().map(describe_server).collect();
+        let items: Vec<Value> = servers.iter().map(|server| describe_server(server, has_quorum)).collect();
         json!({"hasQuorum": has_quorum, "items": items})
     });
     let mut unchecked: Vec<(&str, Unchecked)> = Vec::new();
@@ -112,10 +117,15 @@ pub fn summarize(now: Timestamp, has_quorum: bool, servers: Option<Vec<ServerSta
     })
 }
 
+fn workload_kind(plural: &str) -> Option<&'static str> {
+    workloads::KINDS.into_iter().find(|(name, ..)| *name == plural).map(|(.., kind)| kind)
+}
+
 /// Decodes a list, within the limits.
 fn decode(name: &str, objects: &[Object]) -> Result<Vec<Value>, Unchecked> {
     let size = Size { objects: objects.len(), bytes: objects.iter().map(|object| object.bytes.len()).sum() };
-    if size.exceeds(if name == "pods" { &MAX_DECODED } else { &MAX_KEPT }) {
+    let kind = workload_kind(name);
+    if size.exceeds(if name == "pods" || kind.is_some() { &MAX_DECODED } else { &MAX_KEPT }) {
         return Err(Unchecked::TooMany);
     }
     let (mut trees, mut kept) = (Vec::new(), Size::default());
@@ -123,6 +133,9 @@ fn decode(name: &str, objects: &[Object]) -> Result<Vec<Value>, Unchecked> {
         let tree: Value = object.deserialize().map_err(|_| Unchecked::Unavailable)?;
         if name == "pods" && is_ready_or_ended(&tree) {
             trees.push(abridge_pod(&tree));
+            continue;
+        }
+        if kind.is_some_and(|kind| !workloads::needs_check(kind, &tree)) {
             continue;
         }
         kept = Size { objects: kept.objects + 1, bytes: kept.bytes + object.bytes.len() };
@@ -144,20 +157,28 @@ fn is_ready_or_ended(pod: &Value) -> bool {
 fn abridge_pod(pod: &Value) -> Value {
     let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
     let ready = json!({"type": "Ready", "status": condition(pod, "Ready").map(|ready| &ready["status"])});
+    let claims: Vec<Value> =
+        volumes::claim_names(pod).map(|name| json!({"persistentVolumeClaim": {"claimName": name}})).collect();
     json!({
-        "metadata": {"namespace": metadata["namespace"], "name": metadata["name"]},
-        "spec": {"nodeName": spec["nodeName"], "hostNetwork": spec["hostNetwork"]},
+        "metadata": {
+            "namespace": metadata["namespace"], "name": metadata["name"], "ownerReferences": [controller_of(pod)],
+            "creationTimestamp": metadata["creationTimestamp"], "deletionTimestamp": metadata["deletionTimestamp"],
+        },
+        "spec": {"nodeName": spec["nodeName"], "hostNetwork": spec["hostNetwork"], "volumes": claims},
         "status": {"phase": status["phase"], "podIP": status["podIP"], "conditions": [ready]},
     })
 }
 
-fn describe_server(server: &ServerState) -> Value {
+fn describe_server(server: &ServerState, has_quorum: bool) -> Value {
     let entry = &server.entry;
-    json!({"name": entry.name, "role": entry.role.name(), "version": entry.version, "problem": server.problem})
+    let lacks_quorum = !has_quorum && server.problem.starts_with(NOT_READY);
+    let problem = if lacks_quorum { format!("{NOT_READY}: it has no quorum") } else { server.problem.clone() };
+    json!({"name": entry.name, "role": entry.role.name(), "version": entry.version, "problem": problem})
 }
 
 fn describe_problem(problem: &Problem) -> Value {
-    json!({"subject": problem.subject, "cause": problem.cause, "remedy": problem.remedy, "object": problem.object})
+    let Problem { subject, cause, remedy, object, other_names } = problem;
+    json!({"subject": subject, "cause": cause, "remedy": remedy, "object": object, "otherNames": other_names})
 }
 
 /// Returns the TLS Secrets whose certificates expire first.

@@ -2,24 +2,13 @@
 //! crashing, and pods that are stuck terminating.
 
 use super::nodes::is_ready as is_node_ready;
+use super::scheduling::explain_scheduling;
 use super::state::last_failure;
-use super::volumes::explain_claim;
-use super::{ClusterState, GRACE_PERIOD, Problem, condition, items, qualified_name, text, time, truncate_message};
+use super::{
+    ClusterState, GRACE_PERIOD, Problem, condition, items, kubectl_args, qualified_name, text, time, truncate_message,
+};
 use kybern_json::Value;
 
-/// Substrings of the scheduler's messages, each with its remedy.
-const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
-    ("Insufficient", "lower the requests of its containers, or add a node"),
-    ("disk-pressure", "free some disk space on these nodes"),
-    ("memory-pressure", "free some memory on these nodes, or add a node"),
-    ("unschedulable", "allow new pods on a node with `kubectl uncordon`"),
-    ("node.kubernetes.io/", "repair the nodes that are not Ready"),
-    ("volume node affinity", "its volume is on another node; make room for the pod there"),
-    ("affinity", "change its affinity or node selector, or label a node"),
-    ("free ports", "remove hostPort, or add a node"),
-    ("untolerated taint", "give it a toleration, or remove a taint with `kubectl taint`"),
-    ("nodes are available", "see `kubectl describe nodes`"),
-];
 /// Values of `state.waiting.reason` that mean a container's image is missing.
 const IMAGE_REASONS: [&str; 6] = [
     "ErrImagePull",
@@ -81,26 +70,27 @@ pub fn count_pods(state: &ClusterState) -> PodCounts {
     counts
 }
 
-/// Returns the problems with all pods. Pods that fail for the same cause are reported as one problem.
+/// Returns the problems with all pods. Pods of one namespace that fail for the same cause are reported as one problem.
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let mut problems: Vec<(Problem, usize)> = Vec::new();
+    let mut problems: Vec<Problem> = Vec::new();
     for pod in state.list("pods") {
         let PodState::Failing { cause, remedy } = check_pod(pod, state) else { continue };
-        match problems.iter_mut().find(|(problem, _)| problem.cause == cause) {
-            Some((_, other_pod_count)) => *other_pod_count += 1,
+        let namespace = text(&pod["metadata"]["namespace"]);
+        let is_same = |problem: &&mut Problem| {
+            problem.cause == cause && problem.object.as_ref().is_some_and(|first| first.namespace == namespace)
+        };
+        match problems.iter_mut().find(is_same) {
+            Some(problem) => problem.other_names.push(text(&pod["metadata"]["name"]).to_owned()),
             None => {
                 let problem = Problem::new(format!("pod {}", qualified_name(pod)), cause, remedy);
-                problems.push((problem.about("v1", "Pod", pod), 0));
+                problems.push(problem.about("v1", "Pod", pod));
             }
         }
     }
-    let merge = |(mut problem, other_pod_count): (Problem, usize)| {
-        if other_pod_count > 0 {
-            problem.subject += &format!(" (and {other_pod_count} more)");
-        }
-        problem
-    };
-    problems.into_iter().map(merge).collect()
+    for problem in problems.iter_mut().filter(|problem| !problem.other_names.is_empty()) {
+        problem.subject += &format!(" (and {} more)", problem.other_names.len());
+    }
+    problems
 }
 
 fn failing(cause: impl Into<String>, remedy: impl Into<String>) -> PodState {
@@ -119,17 +109,24 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
         };
     }
     if let Some(scheduled) = condition(pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False") {
-        return explain_scheduling(pod, text(&scheduled["message"]), state);
+        let explanation = explain_scheduling(pod, text(&scheduled["message"]), state);
+        return explanation.map_or(PodState::Starting, |(cause, remedy)| failing(cause, remedy));
     }
     if condition(pod, "Ready").is_some_and(|ready| ready["status"] == "True") {
         return PodState::Ready;
     }
     if let Some(node) = unready_node(pod, state) {
-        return failing(format!("runs on the node {node}, which is not Ready"), "repair or delete the node");
+        return failing(format!("runs on the node {node}, which is not Ready"), "solve the node's problem");
     }
     let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
     if let Some(pod_state) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
         return pod_state;
+    }
+    // The node's message ends with the remedy. The event outlives the problem, so it only counts while a container waits.
+    let is_waiting = statuses.into_iter().flatten().all(|status| status["state"]["running"].is_null());
+    let warning = state.last_warning(pod).filter(|text| is_waiting && text.contains("the volume's files are missing"));
+    if let Some((cause, remedy)) = warning.and_then(|warning| warning.rsplit_once("; ")) {
+        return failing(format!("cannot start: {}", truncate_message(cause)), truncate_message(remedy));
     }
     if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD) {
         return PodState::Starting;
@@ -160,34 +157,6 @@ fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
     }
 }
 
-/// Explains why a pod is not scheduled. If one of its PersistentVolumeClaims has a problem, reports that instead of the
-/// scheduler's `message`.
-fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodState {
-    let claims = items(&pod["spec"]["volumes"]).iter().filter(|_| !state.unchecked.contains("persistentvolumeclaims"));
-    for claim_name in claims.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()) {
-        let is_this_claim = |claim: &&Value| {
-            claim["metadata"]["namespace"] == pod["metadata"]["namespace"] && claim["metadata"]["name"] == claim_name
-        };
-        let Some(claim) = state.list("persistentvolumeclaims").iter().find(is_this_claim) else {
-            return failing(format!("waits for the volume claim {claim_name}, which does not exist"), "create it");
-        };
-        if let Some((cause, remedy)) = explain_claim(claim, state) {
-            return failing(format!("waits for the volume claim {claim_name}, which {cause}"), remedy);
-        }
-    }
-    if state.list("nodes").is_empty() && !state.unchecked.contains("nodes") {
-        return failing("waits for a node, and the cluster has none", "add one with `kybern agent`");
-    }
-    if message.is_empty() {
-        return PodState::Starting;
-    }
-    // Cut off the end of the message, which is about preempting pods with a lower priority.
-    let message = message.split(" preemption:").next().unwrap_or_default();
-    let remedy =
-        SCHEDULING_REMEDIES.iter().find(|(substring, _)| message.contains(substring)).map(|(_, remedy)| *remedy);
-    failing(format!("waits for a node: {}", truncate_message(message)), remedy.unwrap_or("change its spec"))
-}
-
 /// Explains why a container is not running. Returns None if it is running or about to start.
 fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Option<PodState> {
     let (container, waiting) = (text(&status["name"]), &status["state"]["waiting"]);
@@ -202,6 +171,10 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
     if let Some(terminated) = last_failure(status) {
         return Some(explain_failure(pod, container, terminated, state));
     }
+    if reason == "CrashLoopBackOff" {
+        let cause = format!("has a container {container} that keeps ending with code 0");
+        return Some(failing(cause, "give it a command that keeps running, or use a Job"));
+    }
     if ["", "ContainerCreating", "PodInitializing"].contains(&reason) {
         return None;
     }
@@ -215,6 +188,13 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
         let cause = format!("has a container {container} that needs more memory than its limit");
         return failing(cause, "raise resources.limits.memory, or reduce the program's memory use");
     }
+    let message = text(&terminated["message"]);
+    if ["StartError", "ContainerCannotRun"].contains(&text(&terminated["reason"])) {
+        // Each layer of the runtime adds a prefix to the cause.
+        let message = message.rsplit("container process: ").next().unwrap_or_default();
+        let cause = format!("cannot start its container {container}: {}", truncate_message(message));
+        return failing(cause, "correct its command, its image or its volume mounts");
+    }
     // The first letters of "Liveness" and "Startup" are left out so that the words match whether or not they are
     // capitalized.
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
@@ -222,17 +202,12 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
         let cause = format!("has a container {container} that keeps restarting: {}", truncate_message(warning));
         return failing(cause, "correct the probe, or give the program more time with a startupProbe");
     }
-    let last_line = state.logs.get(&format!("{}/{container}", qualified_name(pod)));
+    let last_line = state.logs.get(&format!("{}/{container}", qualified_name(pod))).map(String::as_str);
+    let last_line = message.lines().rfind(|line| !line.trim().is_empty()).or(last_line);
     let last_line = last_line.map(|line| format!(": {}", truncate_message(line))).unwrap_or_default();
     let code = &terminated["exitCode"];
     let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_args(pod));
     failing(format!("has a container {container} that keeps ending with code {code}{last_line}"), remedy)
-}
-
-/// Returns the kubectl arguments that identify a pod.
-fn kubectl_args(pod: &Value) -> String {
-    let metadata = &pod["metadata"];
-    format!("-n {} {}", text(&metadata["namespace"]), text(&metadata["name"]))
 }
 
 #[cfg(test)]
@@ -276,7 +251,11 @@ mod tests {
         let waiting = |reason: &str, message: &str| json!({"waiting": {"reason": reason, "message": message}});
         let terminated = |reason: &str| json!({"terminated": {"exitCode": 3, "reason": reason}});
         let crash = waiting("CrashLoopBackOff", "");
+        let message = "runc create failed: unable to start container process: exec: /bin/wbe: no such file";
+        let start_error = json!({"terminated": {"exitCode": 128, "reason": "StartError", "message": message}});
         for (status, expected) in [
+            (status(crash.clone(), start_error), "container main: exec: /bin/wbe: no such file; correct its command"),
+            (status(crash.clone(), json!({"terminated": {"exitCode": 0}})), "code 0; give it a command"),
             (status(crash.clone(), terminated("Error")), "ending with code 3: no such table: users; see"),
             (status(crash, terminated("OOMKilled")), "needs more memory than its limit; raise"),
             (status(waiting("ErrImagePull", "web:1: not found"), json!({})), "cannot get the image web:1: web:1: not"),
@@ -330,5 +309,14 @@ mod tests {
         let pods = vec![new_pod, ready, pod("good", json!({"phase": "Succeeded"})), pod("good", json!({}))];
         state.objects.insert("pods", pods);
         assert_eq!(count_pods(&state), PodCounts { ready: 1, ended: 1, starting: 1, failing: 1 });
+    }
+
+    #[test]
+    fn missing_files_of_a_volume_are_reported_at_once() {
+        let mut state = state();
+        let event = json!({"involvedObject": {"uid": "u"}, "message": "the volume's files are missing; restore them"});
+        state.objects.insert("events", vec![event]);
+        let expected = failing("cannot start: the volume's files are missing", "restore them");
+        assert_eq!(check_pod(&json!({"metadata": {"uid": "u"}}), &state), expected);
     }
 }

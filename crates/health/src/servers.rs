@@ -12,20 +12,29 @@ pub(super) const NOT_READY: &str = "is not ready";
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
-        // A server that is still joining has no vote, so it does not count towards the quorum.
-        let voting_servers = || state.servers.iter().filter(|server| server.entry.role != MemberRole::Learner);
-        let (voters, failed_voters) =
-            (voting_servers().count(), voting_servers().filter(|server| !server.problem.is_empty()).count());
-        let majority = voters / 2 + 1;
-        problems.push(Problem::new(
-            "the cluster",
-            format!("is not available: {failed_voters} of its {voters} servers are not working"),
-            format!("start at least {majority} of them; if they are lost for good, see `kybern server recover`"),
-        ));
+        problems.push(explain_lost_quorum(&state.servers));
     }
     problems.extend(find_data_mismatch(&state.servers));
     problems.extend(state.servers.iter().flat_map(|server| check_server(server, state)));
     problems
+}
+
+fn explain_lost_quorum(servers: &[ServerState]) -> Problem {
+    // A server that is still joining has no vote, so it does not count towards the quorum.
+    let voters: Vec<&ServerState> = servers.iter().filter(|server| server.entry.role != MemberRole::Learner).collect();
+    let (total, down) = (voters.len(), voters.iter().filter(|server| server.is_unreachable()).count());
+    match (total / 2 + 1).saturating_sub(total - down) {
+        0 => Problem::new(
+            "the cluster",
+            "is not available: no majority of its servers is in contact",
+            "check that the servers, and any witness, are running and can reach each other's peer port",
+        ),
+        missing => Problem::new(
+            "the cluster",
+            format!("is not available: {down} of its {total} servers are not working"),
+            format!("start at least {missing} of them; if they are lost for good, see `kybern server recover`"),
+        ),
+    }
 }
 
 /// Reports servers whose data differs when it is unknown which copy is damaged. The administrator then has to compare
@@ -59,7 +68,10 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
         ),
         _ if problem.starts_with(NOT_READY) => add(problem, "see `journalctl -u kybern-server` there"),
         _ if !problem.is_empty() => {
-            add(problem, "start the kybern-server service there, and see `journalctl -u kybern-server`");
+            add(
+                problem,
+                "check that its machine is reachable and runs the kybern-server service, and see `journalctl -u kybern-server` there",
+            );
         }
         _ if entry.role == MemberRole::Learner => {
             add("has not caught up with the others", "see its log, or remove it with `kybern server remove`");
@@ -81,7 +93,8 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
     // Compare the servers' clocks only with each other, because the clock of the machine that runs this command may be
     // wrong.
     let others = state.servers.iter().filter(|other| !other.entry.api_address.is_empty() && other.problem.is_empty());
-    let ahead_ms = others.map(|other| clock_offset_ms - other.clock_offset_ms).max().unwrap_or_default();
+    let ahead_ms =
+        others.filter_map(|other| Some((*clock_offset_ms)? - other.clock_offset_ms?)).max().unwrap_or_default();
     if problem.is_empty() && !entry.api_address.is_empty() && ahead_ms > MAX_CLOCK_OFFSET_MS {
         add(
             &format!("has a clock that is {} s ahead of another server's", ahead_ms / 1_000),
@@ -100,7 +113,7 @@ mod tests {
     fn server(name: &str, role: MemberRole) -> ServerState {
         let api = if role == MemberRole::Witness { String::new() } else { "10.0.0.1:6443".into() };
         let entry = ServerEntry { name: name.into(), role, api_address: api, ..ServerEntry::default() };
-        ServerState { entry, ..ServerState::default() }
+        ServerState { entry, clock_offset_ms: Some(0), ..ServerState::default() }
     }
 
     fn explain(servers: Vec<ServerState>) -> String {
@@ -122,7 +135,7 @@ mod tests {
             (server("b", MemberRole::Learner), "server b has not caught up"),
             (ServerState { problem: "does not respond: refused".into(), ..b.clone() }, "server b does not respond"),
             (ServerState { upgrade_failure: "no space".into(), ..b.clone() }, "the last upgrade failed: no space;"),
-            (ServerState { clock_offset_ms: 61_000, ..b.clone() }, "server b has a clock that is 61 s ahead"),
+            (ServerState { clock_offset_ms: Some(61_000), ..b.clone() }, "server b has a clock that is 61 s ahead"),
             (ServerState { entry: incomplete, ..ServerState::default() }, "server w has a log that is too short"),
         ] {
             let problem = explain(vec![a.clone(), other]);
@@ -145,9 +158,10 @@ mod tests {
     fn lost_quorum_is_reported_first() {
         let lost = ServerState { problem: "does not respond".into(), ..server("b", MemberRole::Follower) };
         let joining = ServerState { problem: lost.problem.clone(), ..server("d", MemberRole::Learner) };
-        let servers = vec![server("a", MemberRole::Follower), lost.clone(), lost, joining];
+        let waiting = ServerState { problem: NOT_READY.into(), ..server("a", MemberRole::Follower) };
+        let servers = vec![waiting, lost.clone(), lost, joining];
         let problems = find_problems(&ClusterState { servers, ..ClusterState::default() });
-        let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
+        let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 1 of them";
         assert!(problems[0].to_string().starts_with(expected), "{}", problems[0]);
     }
 

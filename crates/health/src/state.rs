@@ -2,11 +2,11 @@
 
 use super::{items, qualified_name, text, time};
 use crate::members::{self, ServerEntry, ServersRequest};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures::future::{join_all, try_join_all};
 use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
-use kybern_api::error::Reason;
+use kybern_api::error::{Reason, Status};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_json::Value;
@@ -16,10 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The resources that are read, each as group, version, plural and field selector.
-pub(super) const RESOURCES: [(&str, &str, &str, &str); 13] = [
+pub(super) const RESOURCES: [(&str, &str, &str, &str); 22] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
     ("", "v1", "persistentvolumeclaims", ""),
+    ("", "v1", "persistentvolumes", ""),
+    ("", "v1", "replicationcontrollers", ""),
     ("", "v1", "services", ""),
     ("", "v1", "events", "type=Warning"),
     ("", "v1", "secrets", "type=kubernetes.io/tls"),
@@ -27,7 +29,14 @@ pub(super) const RESOURCES: [(&str, &str, &str, &str); 13] = [
     ("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations", ""),
     ("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations", ""),
     ("apiregistration.k8s.io", "v1", "apiservices", ""),
-    ("coordination.k8s.io", "v1", "leases", ""),
+    ("apps", "v1", "daemonsets", ""),
+    ("apps", "v1", "deployments", ""),
+    ("apps", "v1", "replicasets", ""),
+    ("apps", "v1", "statefulsets", ""),
+    ("batch", "v1", "cronjobs", ""),
+    ("batch", "v1", "jobs", ""),
+    ("certificates.k8s.io", "v1", "certificatesigningrequests", super::nodes::REQUEST_SELECTOR),
+    ("coordination.k8s.io", "v1", "leases", "metadata.namespace=kube-node-lease"),
     ("discovery.k8s.io", "v1", "endpointslices", ""),
     ("storage.k8s.io", "v1", "storageclasses", ""),
 ];
@@ -45,17 +54,22 @@ pub struct ServerState {
     pub problem: String,
     /// The reason why its last upgrade failed, or an empty string.
     pub upgrade_failure: String,
-    /// Milliseconds by which its clock is ahead of this machine's.
-    pub clock_offset_ms: i64,
+    /// Milliseconds by which its clock is ahead of this machine's, if that is known.
+    pub clock_offset_ms: Option<i64>,
 }
 
 impl ServerState {
+    /// Returns true if the server does not respond, as opposed to responding that it is not ready.
+    pub fn is_unreachable(&self) -> bool {
+        !self.problem.is_empty() && !self.problem.starts_with(super::servers::NOT_READY)
+    }
+
     /// Asks a server only whether it is ready, which needs no permission.
     pub async fn probe(connection: &HttpConfig, entry: ServerEntry) -> Self {
         if entry.api_address.is_empty() {
             return Self { entry, ..Self::default() };
         }
-        let problem = match check_readiness(connection, &entry.api_address).await {
+        let problem = match check_readiness(connection, api_urls(&entry)).await {
             Ok((_, problem)) => problem,
             Err(error) => describe_no_response(&error),
         };
@@ -96,10 +110,19 @@ impl ClusterState {
             // Without a quorum, a server can only return its possibly stale copy of the member list.
             Err(error) => (list_members(&api, &possibly_stale).await.map_err(|_| error)?, false),
         };
-        let servers = join_all(members.into_iter().map(|entry| load_server(connection, entry))).await;
+        // A server's own address may be inside a container or behind NAT. The kubeconfig leads to a single server too.
+        let is_single = members.iter().filter(|entry| !entry.api_address.is_empty()).count() == 1;
+        let urls = |entry: &ServerEntry| if is_single { connection.servers.clone() } else { api_urls(entry) };
+        let mut servers = join_all(members.into_iter().map(|entry| load_server(connection, urls(&entry), entry))).await;
+        let reaches_none = servers.iter().all(|server| server.is_unreachable() || server.entry.api_address.is_empty());
+        if reaches_none || (has_quorum && servers.iter().any(ServerState::is_unreachable)) {
+            probe_through_cluster(&api, &mut servers).await;
+        }
         let mut state = Self { now: SystemClock::default().now(), servers, has_quorum, ..Self::default() };
         if has_quorum {
             state.load_objects(&api).await?;
+            // The Leases must not seem to come from the future.
+            state.now = SystemClock::default().now();
             state.load_logs(&api).await;
         }
         Ok(state)
@@ -108,10 +131,21 @@ impl ClusterState {
     async fn load_objects(&mut self, api: &HttpTransport) -> Result<()> {
         let lists = RESOURCES.map(async |(group, version, plural, fields)| {
             let selection = Selection { fields: fields.into(), ..Selection::default() };
-            let objects = list(api, &Resource::new(group, version, plural), &selection).await;
-            anyhow::Ok((plural, objects.with_context(|| format!("cannot read the {plural}"))?))
+            match list(api, &Resource::new(group, version, plural), &selection).await {
+                Err(error) if error.downcast_ref::<Status>().is_some_and(|s| s.reason == Reason::Forbidden) => {
+                    Ok((plural, None))
+                }
+                objects => anyhow::Ok((plural, Some(objects.with_context(|| format!("cannot read the {plural}"))?))),
+            }
         });
-        self.objects = try_join_all(lists).await?.into_iter().collect();
+        for (plural, objects) in try_join_all(lists).await? {
+            if let Some(objects) = objects {
+                self.objects.insert(plural, objects);
+            } else {
+                ensure!(!["nodes", "pods"].contains(&plural), "cannot read the {plural}: permission denied");
+                self.unchecked.insert(plural);
+            }
+        }
         let manifests = list(api, &ManifestRecord::resource(), &ManifestRecord::selection()).await?;
         self.manifests = manifests.iter().map(ManifestRecord::parse).collect();
         Ok(())
@@ -139,9 +173,21 @@ impl ClusterState {
         self.logs = lines.into_iter().filter(|(_, line)| !line.is_empty()).collect();
     }
 
+    /// Returns a line that names the resources that the user may not read, if there are any.
+    pub fn unchecked_note(&self) -> Option<String> {
+        let names: Vec<&str> = self.unchecked.iter().copied().collect();
+        (!names.is_empty()).then(|| format!("not checked, because you may not list them: {}", names.join(", ")))
+    }
+
     /// Returns the loaded objects of one resource, such as `pods`.
     pub fn list(&self, plural: &str) -> &[Value] {
         self.objects.get(plural).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns a loaded object. `namespace` is empty for a cluster-scoped one.
+    pub(super) fn get(&self, plural: &str, namespace: &str, name: &str) -> Option<&Value> {
+        let mut objects = self.list(plural).iter();
+        objects.find(|object| object["metadata"]["name"] == name && text(&object["metadata"]["namespace"]) == namespace)
     }
 
     /// Returns true if a Service has a ready endpoint, or if its endpoints are unknown.
@@ -161,9 +207,13 @@ impl ClusterState {
     pub(super) fn last_warning(&self, object: &Value) -> Option<&str> {
         let uid = object["metadata"]["uid"].as_str()?;
         let events = self.list("events").iter().filter(|event| event["involvedObject"]["uid"] == uid);
-        let timestamp = |event: &&Value| time(&event["lastTimestamp"]).or_else(|| time(&event["eventTime"]));
-        events.max_by_key(timestamp)?["message"].as_str()
+        events.max_by_key(|event| event_time(event))?["message"].as_str()
     }
+}
+
+/// Returns the time at which an event last occurred.
+pub(super) fn event_time(event: &Value) -> Option<Timestamp> {
+    [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]].into_iter().find_map(time)
 }
 
 /// Returns the `terminated` state of a container that exited with an error and is not running again.
@@ -185,11 +235,28 @@ async fn list(api: &HttpTransport, resource: &Resource, selection: &Selection) -
     response.items.iter().map(|object| Ok(object.tree()?)).collect()
 }
 
-async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState {
+fn api_urls(entry: &ServerEntry) -> Vec<String> {
+    vec![format!("https://{}", entry.api_address)]
+}
+
+/// Asks the cluster about the servers that this machine cannot reach. Without an answer, they stay unreachable.
+async fn probe_through_cluster(api: &HttpTransport, servers: &mut [ServerState]) {
+    // The overview of a nearly empty namespace is the cheapest one.
+    let response = api.post_raw(crate::overview::PATH, r#"{"namespace":"kube-public"}"#.into()).await;
+    let overview: Value = kybern_json::from_slice(&response.unwrap_or_default()).unwrap_or_default();
+    for server in servers.iter_mut().filter(|server| server.is_unreachable()) {
+        let probe = items(&overview["servers"]["items"]).iter().find(|item| text(&item["name"]) == server.entry.name);
+        if let Some(problem) = probe.and_then(|probe| probe["problem"].as_str()) {
+            problem.clone_into(&mut server.problem);
+        }
+    }
+}
+
+async fn load_server(connection: &HttpConfig, urls: Vec<String>, entry: ServerEntry) -> ServerState {
     if entry.api_address.is_empty() {
         return ServerState { entry, ..ServerState::default() };
     }
-    match query_server(connection, &entry.api_address).await {
+    match query_server(connection, urls).await {
         Ok((status, clock_offset_ms, problem)) => {
             ServerState { entry, problem, upgrade_failure: status.failure, clock_offset_ms }
         }
@@ -198,9 +265,8 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
 }
 
 /// Returns a client for one server, and the reason why that server is not ready (empty if it is ready).
-async fn check_readiness(connection: &HttpConfig, api_address: &str) -> Result<(HttpTransport, String)> {
-    let config =
-        HttpConfig { servers: vec![format!("https://{api_address}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
+async fn check_readiness(connection: &HttpConfig, urls: Vec<String>) -> Result<(HttpTransport, String)> {
+    let config = HttpConfig { servers: urls, timeout: SERVER_TIMEOUT, ..connection.clone() };
     let api = HttpTransport::new(config)?;
     let problem = match api.get_raw("/readyz").await {
         Ok(_) => String::new(),
@@ -212,15 +278,15 @@ async fn check_readiness(connection: &HttpConfig, api_address: &str) -> Result<(
 
 /// Returns a server's status, its clock offset in milliseconds, and the reason why it is not ready (empty if it is
 /// ready).
-async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(HostStatus, i64, String)> {
-    let (api, problem) = check_readiness(connection, api_address).await?;
+async fn query_server(connection: &HttpConfig, urls: Vec<String>) -> Result<(HostStatus, Option<i64>, String)> {
+    let (api, problem) = check_readiness(connection, urls).await?;
     let request = HostRequest { node: None, action: HostAction::Health };
     let clock = SystemClock::default();
     let sent_at = clock.now();
     let response = match api.post_raw(kybern_upgrade::PATH, kybern_upgrade::encode(&request, &[])?).await {
         // Some administrators lack the permission for this endpoint, and some versions do not have it.
         Err(status) if matches!(status.reason, Reason::Forbidden | Reason::NotFound) => {
-            return Ok((HostStatus::default(), 0, problem));
+            return Ok((HostStatus::default(), None, problem));
         }
         response => response?,
     };
@@ -229,7 +295,7 @@ async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(Hos
     // midpoint.
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
     let clock_offset_ms = status.time - midpoint;
-    Ok((status, clock_offset_ms, problem))
+    Ok((status, Some(clock_offset_ms), problem))
 }
 
 fn describe_no_response(error: &anyhow::Error) -> String {

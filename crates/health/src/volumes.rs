@@ -1,10 +1,25 @@
 //! Finds problems with PersistentVolumeClaims.
 
-use super::{ClusterState, GRACE_PERIOD, Problem, qualified_name, text, time, truncate_message};
+use super::{ClusterState, GRACE_PERIOD, Problem, items, kubectl_args, qualified_name, text, time, truncate_message};
 use kybern_json::Value;
+use std::collections::BTreeSet;
+
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// The patch that keeps a volume's files when its claim is gone.
+const RETAIN_PATCH: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
+/// The patch that gives a volume to the next claim with the name of its former one.
+const REBIND_PATCH: &str = r#"{"spec":{"claimRef":{"uid":null}}}"#;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let claims = state.list("persistentvolumeclaims").iter();
+    let pods = state.list("pods").iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+    let used_claims: BTreeSet<(&str, &str)> =
+        pods.flat_map(|pod| claim_names(pod).map(move |name| (text(&pod["metadata"]["namespace"]), name))).collect();
+    // A claim that is deleted together with its pods is no problem.
+    let claims = state.list("persistentvolumeclaims").iter().filter(|claim| {
+        let metadata = &claim["metadata"];
+        metadata["deletionTimestamp"].is_null()
+            || used_claims.contains(&(text(&metadata["namespace"]), text(&metadata["name"])))
+    });
     let explain = |claim| {
         let (cause, remedy) = explain_claim(claim, state)?;
         let problem = Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy);
@@ -13,16 +28,92 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     claims.filter_map(explain).collect()
 }
 
-/// Returns the reason why a claim has no volume, and the remedy. Returns None if the claim is bound or will be soon.
+/// Returns true if new pods cannot use a claim, and waiting does not change that.
+pub fn is_claim_failing(claim: &Value, state: &ClusterState) -> bool {
+    explain_claim(claim, state).is_some()
+}
+
+/// Returns the names of the claims that a pod refers to.
+pub(super) fn claim_names(pod: &Value) -> impl Iterator<Item = &str> {
+    items(&pod["spec"]["volumes"]).iter().filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Returns the only node on which a claim's volume can be used.
+pub(super) fn node_of_claim<'a>(claim: &Value, state: &'a ClusterState) -> Option<&'a Value> {
+    let host = host_of(volume_of(claim, state)?)?;
+    let mut nodes = state.list("nodes").iter();
+    nodes.find(|node| node["metadata"]["labels"][HOSTNAME_LABEL] == host || node["metadata"]["name"] == host)
+}
+
+fn volume_of<'a>(claim: &Value, state: &'a ClusterState) -> Option<&'a Value> {
+    state.get("persistentvolumes", "", claim["spec"]["volumeName"].as_str()?)
+}
+
+/// Returns the host name to which a volume is tied.
+fn host_of(volume: &Value) -> Option<&str> {
+    let [term] = items(&volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"]) else { return None };
+    let mut rules = items(&term["matchExpressions"]).iter();
+    let rule = rules.find(|rule| rule["key"] == HOSTNAME_LABEL && rule["operator"] == "In")?;
+    let [host] = items(&rule["values"]) else { return None };
+    host.as_str()
+}
+
+/// Returns the reason why new pods cannot use a claim, and the remedy. Returns None if they can, or soon will.
 pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(String, String)> {
+    let volume = volume_of(claim, state);
     match text(&claim["status"]["phase"]) {
-        "Bound" => return None,
-        "Lost" => {
-            let remedy = "restore the data from a backup, and create the claim again";
-            return Some(("has lost its volume".into(), remedy.into()));
-        }
-        _ => {}
+        "Bound" if !claim["metadata"]["deletionTimestamp"].is_null() => Some(explain_deletion(claim, volume)),
+        "Bound" if state.unchecked.contains("nodes") || node_of_claim(claim, state).is_some() => None,
+        "Bound" => Some((
+            format!("has its files on the node {}, which is no longer in the cluster", host_of(volume?)?),
+            format!(
+                "let that machine join again under the same name; if its disk is lost for good, start with an empty \
+                 volume: run `kubectl delete pvc {}`, and create the claim again unless a StatefulSet does",
+                kubectl_args(claim)
+            ),
+        )),
+        phase if phase == "Lost" || claim["spec"]["volumeName"].is_string() => explain_binding(claim, volume, state),
+        _ => explain_provisioning(claim, state),
     }
+}
+
+fn explain_deletion(claim: &Value, volume: Option<&Value>) -> (String, String) {
+    let name = text(&claim["spec"]["volumeName"]);
+    if volume.is_some_and(|volume| volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain") {
+        let remedy = format!(
+            "to go on using its files, scale its workload to 0, wait until the claim is gone, run \
+             `kubectl patch pv {name} -p '{REBIND_PATCH}'`, and create the claim again unless a StatefulSet does"
+        );
+        return ("is being deleted, so no new pod can use it".into(), remedy);
+    }
+    let verb = if volume.is_some() { "will" } else { "may" };
+    (
+        format!("is being deleted, and its files {verb} be erased when its pods end"),
+        format!("to keep them, run `kubectl patch pv {name} -p '{RETAIN_PATCH}'` now"),
+    )
+}
+
+/// Explains why a claim is not bound to the volume that it names.
+fn explain_binding(claim: &Value, volume: Option<&Value>, state: &ClusterState) -> Option<(String, String)> {
+    let (name, is_lost) = (text(&claim["spec"]["volumeName"]), claim["status"]["phase"] == "Lost");
+    let cause = if is_lost { "has lost its volume".to_owned() } else { format!("waits for the volume {name}") };
+    if volume.is_none() && !state.unchecked.contains("persistentvolumes") {
+        let remedy = "restore the PersistentVolume with `kybern snapshot extract`; its files may still exist";
+        return Some((cause, remedy.into()));
+    }
+    let (reference, metadata) = (&volume.unwrap_or_default()["spec"]["claimRef"], &claim["metadata"]);
+    let has_same_name = ["namespace", "name"].iter().all(|key| reference[*key] == metadata[*key]);
+    if has_same_name && reference["uid"].is_string() && reference["uid"] != metadata["uid"] {
+        return Some((
+            format!("{cause}, which still refers to an earlier claim with this name"),
+            format!("run `kubectl patch pv {name} -p '{REBIND_PATCH}'`"),
+        ));
+    }
+    let warning = state.last_warning(claim).map(|warning| format!(": {}", truncate_message(warning)));
+    (is_lost || warning.is_some()).then(|| (cause + &warning.unwrap_or_default(), "see `kubectl get pv`".into()))
+}
+
+fn explain_provisioning(claim: &Value, state: &ClusterState) -> Option<(String, String)> {
     let warning = state.last_warning(claim).map(truncate_message);
     let explain = |cause: String, remedy: &str| Some((cause, remedy.to_owned()));
     let Some(class_name) = claim["spec"]["storageClassName"].as_str() else {
@@ -94,5 +185,41 @@ mod tests {
                 "{problem}, not {expected}"
             );
         }
+    }
+
+    /// Returns the problem of a claim that a pod uses, after `change` has changed the claim, its volume and the pod.
+    fn explain_used_claim(change: impl FnOnce([&mut Value; 3])) -> String {
+        let metadata = json!({"namespace": "shop", "name": "data", "uid": "u"});
+        let mut claim = json!({"metadata": metadata, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+        let mut volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": metadata, "nodeAffinity": on("n")}});
+        let volumes = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
+        let mut pod = json!({"metadata": metadata, "spec": {"volumes": volumes}});
+        change([&mut claim, &mut volume, &mut pod]);
+        let node = json!({"metadata": {"name": "n"}});
+        let objects =
+            [("persistentvolumeclaims", claim), ("persistentvolumes", volume), ("pods", pod), ("nodes", node)];
+        let objects = objects.map(|(plural, object)| (plural, vec![object])).into();
+        single_problem_text(&find_problems(&ClusterState { objects, ..ClusterState::default() }))
+    }
+
+    fn on(host: &str) -> Value {
+        let rule = json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [host]});
+        json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}})
+    }
+
+    #[test]
+    fn endangered_files_are_reported_with_the_way_to_keep_them() {
+        let delete = |object: &mut Value| object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        assert_eq!(explain_used_claim(|_| {}), "");
+        assert_eq!(explain_used_claim(|[claim, _, pod]| [claim, pod].into_iter().for_each(delete)), "");
+        let deleted = explain_used_claim(|[claim, ..]| delete(claim));
+        assert!(deleted.contains("will be erased") && deleted.contains(RETAIN_PATCH), "{deleted}");
+        let without_node = explain_used_claim(|[_, volume, _]| volume["spec"]["nodeAffinity"] = on("lost"));
+        assert!(without_node.contains("has its files on the node lost, which is no longer"), "{without_node}");
+        let recreated = explain_used_claim(|[claim, ..]| {
+            claim["metadata"]["uid"] = "new".into();
+            claim["status"]["phase"] = "Lost".into();
+        });
+        assert!(recreated.contains(REBIND_PATCH), "{recreated}");
     }
 }

@@ -22,7 +22,9 @@ use std::net::{IpAddr, SocketAddr};
 /// Fails if a check fails, or if the cluster cannot be reached.
 pub fn run(command: NetCommand) -> Result<()> {
     let lines = match command {
-        NetCommand::Check { outside, kubeconfig } => check_network(&kubeconfig, outside)?,
+        NetCommand::Check { outside, kubeconfig } => {
+            check_network(&kubeconfig, &list_node_addresses(&kubeconfig)?, outside)?
+        }
         NetCommand::Wireguard { state, force, kubeconfig } => {
             return super::wireguard::run(&kubeconfig, state.map(|state| state == "on"), force);
         }
@@ -40,9 +42,12 @@ pub fn run(command: NetCommand) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the cluster cannot be reached.
-pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddr>) -> Result<Vec<String>> {
-    let nodes = list_node_addresses(kubeconfig)?;
-    let checked_nodes = with_client(kubeconfig, async |api| Ok(create_test_namespaces(api, &nodes).await))?;
+pub(super) fn check_network(
+    kubeconfig: &KubeconfigPaths,
+    nodes: &[(String, String)],
+    outside: Option<SocketAddr>,
+) -> Result<Vec<String>> {
+    let checked_nodes = with_client(kubeconfig, async |api| Ok(create_test_namespaces(api, nodes).await))?;
     let shared_checks = common_checks(kubeconfig, outside)?;
     let plans: Vec<Vec<Check>> =
         checked_nodes.iter().map(|node| plan_checks(node, &checked_nodes, &shared_checks)).collect();
@@ -301,7 +306,10 @@ fn pod_to_pod_remedy(from: &CheckedNode, to: &CheckedNode) -> String {
         );
     }
     let (from_address, to_address) = (&from.address, &to.address);
-    format!("open UDP port 8472 (VXLAN) between {from_address} and {to_address}; with host-gw, allow the pod addresses")
+    format!(
+        "open UDP port 8472 (VXLAN) between {from_address} and {to_address}; with host-gw, allow the pod addresses; \
+         if no firewall is in the way, restart kybern-agent on both nodes to rebuild their routes"
+    )
 }
 
 #[cfg(test)]
@@ -358,7 +366,8 @@ mod tests {
             ]
         );
         checked_nodes[1].problems.clear();
-        let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b; with host-gw, allow the pod addresses";
+        let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b; with host-gw, allow the pod addresses; \
+            if no firewall is in the way, restart kybern-agent on both nodes to rebuild their routes";
         let lines = format_report(&checked_nodes, &plans, all_results());
         assert_eq!(lines[1], format!("FAIL  a: cannot reach pods of b: TCP: no answer; {vxlan}"));
         for (index, remedy) in [(0, "b does not use WireGuard"), (1, "open UDP port 51830 (WireGuard) on a or b")] {

@@ -6,7 +6,7 @@ use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::informer::Informer;
 use kybern_client::transport::{Resource, Selection};
 use kybern_config::cli::StatusArgs;
-use kybern_health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
+use kybern_health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_claim_failing, is_ready};
 use kybern_roles::members::MemberRole;
 use kybern_support::runtime::AsyncRuntime;
 use std::collections::BTreeMap;
@@ -112,7 +112,11 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let ready_count =
         servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != MemberRole::Learner).count();
     let leader = servers.iter().find(|server| server.entry.role == MemberRole::Leader).map(|server| &server.entry.name);
-    let leader_note = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
+    let leader_note = if state.has_quorum {
+        leader.map(|name| format!(", {name} leads")).unwrap_or_default()
+    } else {
+        format!(", {} running without a quorum", servers.iter().filter(|server| !server.is_unreachable()).count())
+    };
     let mut versions = BTreeMap::<&str, usize>::new();
     for server in state.servers.iter().filter(|server| !server.entry.version.is_empty()) {
         *versions.entry(&server.entry.version).or_default() += 1;
@@ -126,6 +130,7 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let mut lines = vec![format!("version    {versions}"), servers];
     if state.has_quorum {
         lines.extend(summarize_objects(state));
+        lines.extend(state.unchecked_note());
     }
     if !problems.is_empty() {
         lines.push(String::new());
@@ -142,14 +147,20 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
     let ready_nodes = nodes.iter().filter(|node| is_ready(node)).count();
     let PodCounts { ready, ended, starting, failing } = count_pods(state);
     let claims = state.list("persistentvolumeclaims");
-    let bound_claims = claims.iter().filter(|claim| claim["status"]["phase"] == "Bound").count();
+    let (bound_claims, waiting_claims): (Vec<_>, Vec<_>) =
+        claims.iter().partition(|claim| claim["status"]["phase"] == "Bound");
+    let failing_claims = bound_claims.iter().filter(|claim| is_claim_failing(claim, state)).count();
     let failed_manifests = state.manifests.iter().filter(|manifest| !manifest.result.error.is_empty()).count();
     let pods = format_counts(&[(ready, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
     let mut lines = vec![format!("nodes      {ready_nodes} of {} ready", nodes.len()), format!("pods       {pods}")];
     if !claims.is_empty() {
         lines.push(format!(
             "volumes    {}",
-            format_counts(&[(bound_claims, "bound"), (claims.len() - bound_claims, "waiting")])
+            format_counts(&[
+                (bound_claims.len() - failing_claims, "bound"),
+                (waiting_claims.len(), "waiting"),
+                (failing_claims, "unusable")
+            ])
         ));
     }
     if !state.manifests.is_empty() {
@@ -226,7 +237,7 @@ mod tests {
             ..ClusterState::default()
         };
         let lines = summarize(&state, &find_problems(&state));
-        assert_eq!(lines[1], "servers    1 of 2 ready");
+        assert_eq!(lines[1], "servers    1 of 2 ready, 1 running without a quorum");
         assert!(lines[3].starts_with("the cluster is not available"), "{lines:?}");
     }
 }

@@ -33,8 +33,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-/// The URL path of the overview.
-pub(super) const PATH: &str = "/kybern/v1/overview";
+pub(super) use kybern_health::overview::PATH;
 
 /// The annotation of the namespace kube-system that names the cluster.
 const CLUSTER_NAME_ANNOTATION: &str = "kybern.io/cluster-name";

@@ -1,0 +1,195 @@
+//! Finds the problems of workloads that no pod shows: pods that are refused, stalled rollouts and failed Jobs.
+
+use super::state::event_time;
+use super::{
+    ClusterState, Problem, condition, controller_of, kubectl_args, qualified_name, text, time, true_condition,
+    truncate_message,
+};
+use jiff::{SignedDuration, Timestamp};
+use kybern_json::Value;
+use std::collections::BTreeMap;
+
+/// The workloads, each as plural, API version and kind.
+pub(super) const KINDS: [(&str, &str, &str); 7] = [
+    ("deployments", "apps/v1", "Deployment"),
+    ("statefulsets", "apps/v1", "StatefulSet"),
+    ("daemonsets", "apps/v1", "DaemonSet"),
+    ("replicasets", "apps/v1", "ReplicaSet"),
+    ("replicationcontrollers", "v1", "ReplicationController"),
+    ("cronjobs", "batch/v1", "CronJob"),
+    ("jobs", "batch/v1", "Job"),
+];
+/// Time for which a failed Job without a CronJob is reported. Nothing but its deletion would end the problem.
+const FAILED_JOB_PERIOD: SignedDuration = SignedDuration::from_hours(24);
+/// Substrings of the API server's refusals, each with its remedy.
+const REFUSAL_REMEDIES: [(&str, &str); 6] = [
+    ("exceeded quota", "raise the ResourceQuota, or use less of it"),
+    ("failed quota", "set the requests and limits that the ResourceQuota counts"),
+    ("violates PodSecurity", "make its pod template meet the namespace's Pod Security level"),
+    ("error looking up service account", "create the service account"),
+    ("failed calling webhook", "repair the webhook"),
+    ("", "correct its template, or the rule that refuses it"),
+];
+
+pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
+    let refusals = current_refusals(state);
+    let mut problems = Vec::new();
+    for (plural, api_version, kind) in KINDS {
+        for workload in state.list(plural).iter().filter(|workload| needs_check(kind, workload)) {
+            let event = refusals.get(text(&workload["metadata"]["uid"])).copied();
+            let explanation = explain_refusal(kind, workload, event).or_else(|| explain_failure(kind, workload, state));
+            if let Some((cause, remedy)) = explanation {
+                let problem = Problem::new(format!("{kind} {}", qualified_name(workload)), cause, remedy);
+                problems.push(problem.about(api_version, kind, workload));
+            }
+        }
+    }
+    problems
+}
+
+/// Returns false if a workload's own status rules out a problem.
+pub(super) fn needs_check(kind: &str, workload: &Value) -> bool {
+    let (metadata, spec, status) = (&workload["metadata"], &workload["spec"], &workload["status"]);
+    let count = |value: &Value| value.as_i64().unwrap_or_default();
+    // A controller may not get to write the status while its other writes fail.
+    let is_outdated = count(&status["observedGeneration"]) < count(&metadata["generation"]);
+    match kind {
+        _ if !metadata["deletionTimestamp"].is_null() || spec["suspend"] == true => false,
+        "CronJob" => true,
+        "Job" => true_condition(workload, "Complete").is_none() && count(&status["active"]) == 0,
+        "StatefulSet" => is_outdated || count(&status["replicas"]) < count(&spec["replicas"]),
+        "DaemonSet" => {
+            is_outdated || count(&status["updatedNumberScheduled"]) < count(&status["desiredNumberScheduled"])
+        }
+        // A Deployment repeats the condition of its ReplicaSets.
+        "ReplicaSet" if controller_of(workload).is_some_and(|owner| owner["kind"] == "Deployment") => false,
+        _ => true_condition(workload, "ReplicaFailure").is_some() || is_stalled(workload),
+    }
+}
+
+fn is_stalled(deployment: &Value) -> bool {
+    condition(deployment, "Progressing").is_some_and(|progressing| progressing["status"] == "False")
+}
+
+/// Returns the latest `FailedCreate` event by the UID of its workload, unless that has created a pod since.
+fn current_refusals(state: &ClusterState) -> BTreeMap<&str, &Value> {
+    let mut events: Vec<&Value> =
+        state.list("events").iter().filter(|event| event["reason"] == "FailedCreate").collect();
+    events.sort_by_key(|event| event_time(event));
+    let mut refusals: BTreeMap<&str, &Value> =
+        events.into_iter().map(|event| (text(&event["involvedObject"]["uid"]), event)).collect();
+    for pod in state.list("pods") {
+        let owner = text(&controller_of(pod).unwrap_or_default()["uid"]);
+        if refusals.get(owner).is_some_and(|event| event_time(event) < time(&pod["metadata"]["creationTimestamp"])) {
+            refusals.remove(owner);
+        }
+    }
+    refusals
+}
+
+fn explain_refusal(kind: &str, workload: &Value, event: Option<&Value>) -> Option<(String, String)> {
+    let (action, report) = match (kind, true_condition(workload, "ReplicaFailure")) {
+        (_, Some(failure)) if failure["reason"] == "FailedDelete" => ("delete pods", failure),
+        (_, Some(failure)) => ("create pods", failure),
+        ("CronJob", _) => {
+            // A Job that started late has the time for which it was scheduled, so success counts too.
+            let status = &workload["status"];
+            let last_run = time(&status["lastScheduleTime"]).max(time(&status["lastSuccessfulTime"]));
+            ("create Jobs", event.filter(|event| status["active"].is_null() && event_time(event) > last_run)?)
+        }
+        _ => ("create pods", event.filter(|_| failure_time(workload).is_none())?),
+    };
+    let message = text(&report["message"]);
+    let (_, remedy) = REFUSAL_REMEDIES.into_iter().find(|(substring, _)| message.contains(substring))?;
+    let message = message.split_once(" is forbidden: ").map_or(message, |(_, reason)| reason);
+    Some((format!("cannot {action}: {}", truncate_message(message)), remedy.into()))
+}
+
+fn explain_failure(kind: &str, workload: &Value, state: &ClusterState) -> Option<(String, String)> {
+    let reason = |job: &Value| truncate_message(text(&condition(job, "Failed").unwrap_or_default()["message"]));
+    let args = kubectl_args(workload);
+    match kind {
+        "Deployment" if is_stalled(workload) => Some((
+            "has not finished its rollout in time".into(),
+            format!("solve the problems of its pods, or go back with `kubectl rollout undo deployment {args}`"),
+        )),
+        "CronJob" => {
+            let uid = &workload["metadata"]["uid"];
+            let jobs =
+                state.list("jobs").iter().filter(|job| controller_of(job).is_some_and(|owner| owner["uid"] == *uid));
+            let job = jobs.max_by_key(|job| failure_time(job))?;
+            let remedy = format!(
+                "see `kubectl describe job {}`; this is reported until a later Job succeeds",
+                kubectl_args(job)
+            );
+            (failure_time(job) > time(&workload["status"]["lastSuccessfulTime"]))
+                .then(|| (format!("has failed in its last run: {}", reason(job)), remedy))
+        }
+        "Job" if controller_of(workload).is_none_or(|owner| owner["kind"] != "CronJob") => {
+            let remedy = format!("see `kubectl describe job {args}` and the logs of its pods, and then delete it");
+            (failure_time(workload)? > state.now - FAILED_JOB_PERIOD)
+                .then(|| (format!("has failed: {}", reason(workload)), remedy))
+        }
+        _ => None,
+    }
+}
+
+fn failure_time(job: &Value) -> Option<Timestamp> {
+    time(&true_condition(job, "Failed")?["lastTransitionTime"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::single_problem_text;
+    use super::*;
+    use kybern_json::json;
+
+    const EARLY: &str = "2026-01-02T01:00:00Z";
+    const LATE: &str = "2026-01-02T02:00:00Z";
+    const REFUSAL: &str = "pods \"a-\" is forbidden: exceeded quota: q";
+
+    fn explain(objects: &[(&'static str, Value)]) -> String {
+        let objects = objects.iter().map(|(plural, object)| (*plural, vec![object.clone()])).collect();
+        let state = ClusterState { now: LATE.parse().unwrap(), objects, ..ClusterState::default() };
+        single_problem_text(&find_problems(&state))
+    }
+
+    fn workload(status: &Value) -> Value {
+        json!({"metadata": {"namespace": "shop", "name": "a", "uid": "u"}, "spec": {"replicas": 2}, "status": status})
+    }
+
+    fn owned_by(kind: &str) -> Value {
+        json!({"creationTimestamp": LATE, "ownerReferences": [{"kind": kind, "uid": "u", "controller": true}]})
+    }
+
+    #[test]
+    fn a_refusal_is_reported_until_the_workload_gets_further() {
+        let event = json!({"involvedObject": {"uid": "u"}, "reason": "FailedCreate", "lastTimestamp": EARLY, "message": REFUSAL});
+        let failure = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": REFUSAL}]});
+        for (plural, refused, recovered) in [
+            ("deployments", failure.clone(), json!({})),
+            ("replicasets", failure, json!({})),
+            ("statefulsets", json!({"replicas": 1}), json!({"replicas": 2})),
+            ("daemonsets", json!({"desiredNumberScheduled": 1}), json!({})),
+            ("jobs", json!({}), json!({"active": 1})),
+            ("cronjobs", json!({}), json!({"lastScheduleTime": LATE})),
+        ] {
+            let problem = |status: &Value| explain(&[(plural, workload(status)), ("events", event.clone())]);
+            assert!(problem(&refused).contains("s: exceeded quota: q; raise the ResourceQuota"), "{plural}");
+            assert_eq!(problem(&recovered), "");
+        }
+        let pod = json!({"metadata": owned_by("StatefulSet")});
+        assert_eq!(explain(&[("statefulsets", workload(&json!({}))), ("events", event), ("pods", pod)]), "");
+    }
+
+    #[test]
+    fn a_failed_job_is_reported_until_a_later_success_or_for_a_day() {
+        let failed = |time: &str| json!({"conditions": [{"type": "Failed", "status": "True", "lastTransitionTime": time, "message": "limit"}]});
+        assert!(explain(&[("jobs", workload(&failed(EARLY)))]).starts_with("Job shop/a has failed: limit;"));
+        assert_eq!(explain(&[("jobs", workload(&failed("2026-01-01T00:00:00Z")))]), "");
+        let job = json!({"metadata": owned_by("CronJob"), "status": failed(EARLY)});
+        let problem = |status: Value| explain(&[("cronjobs", workload(&status)), ("jobs", job.clone())]);
+        assert!(problem(json!({})).starts_with("CronJob shop/a has failed in its last run: limit;"));
+        assert_eq!(problem(json!({"lastSuccessfulTime": LATE})), "");
+    }
+}
