@@ -9,6 +9,7 @@ import { findResource } from './resources.js';
 import { rollBack } from './restore.js';
 import { href, objectPath } from './router.js';
 import { button, confirmDialog, errorText, iconButton, showMenu, toast } from './ui.js';
+import { deletionWarning } from './volumes.js';
 
 const ROLLING_KINDS = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
 /** The kinds that have a log: their own, or that of their pods. */
@@ -107,7 +108,8 @@ async function toggleCordon(resource, { metadata: { name }, spec }) {
   if (await confirmDialog(options, el('p', {}, text))) toast(`${action}ed ${name}.`);
 }
 
-async function deleteObject(resource, { metadata: { name, namespace, uid } }, ondeleted) {
+async function deleteObject(resource, object, ondeleted) {
+  const { name, namespace, uid } = object.metadata;
   const nameInput = el('input', { autocomplete: 'off', spellcheck: 'false' });
   const isCritical = CRITICAL_KINDS.has(resource.kind);
   const confirmation = isCritical && el('label', {}, `Type ${name} to confirm `, nameInput);
@@ -116,7 +118,8 @@ async function deleteObject(resource, { metadata: { name, namespace, uid } }, on
   // The precondition protects an object that has since been recreated with the same name.
   const options = { apiVersion: 'v1', kind: 'DeleteOptions', preconditions: { uid }, propagationPolicy: 'Background' };
   const run = () => sendJson('DELETE', apiPath(resource, namespace, name), options);
-  const text = el('p', {}, 'The objects that it owns are deleted with it.');
+  const warning = await deletionWarning(resource.knownKind, object);
+  const text = [el('p', {}, 'The objects that it owns are deleted with it.'), warning];
   if (!await confirmDialog({ title, action: 'Delete', isValid, isDangerous: true, run }, text, confirmation)) return;
   toast(`Deleting ${name}.`);
   ondeleted();

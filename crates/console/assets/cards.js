@@ -4,7 +4,7 @@ import { el, relativeTime } from './dom.js';
 import {
   formatAge, formatBytes, formatCount, formatCpu, formatDuration, parseQuantity, secondsSince,
 } from './format.js';
-import { isReady, lastSeen, nodeState, podState, workloadState } from './health.js';
+import { isReady, lastSeen, nodeState, workloadState } from './health.js';
 import { icon } from './icons.js';
 import { NODES, PODS, WORKLOADS } from './resources.js';
 import { href, listPath, objectPath, referencePath } from './router.js';
@@ -44,14 +44,14 @@ function readiness(good, total) {
 
 /**
  * Returns the row of key figures. A part that the user may not read is null, and has no tile.
- * @param {{ nodes: KubeObject[] | null, workloads: KubeObject[] | null, pods: KubeObject[] | null }} objects
+ * @param {{ nodes: KubeObject[] | null, workloads: KubeObject[] | null }} objects
  * @param {KubeObject | null} report The server's report.
  * @param {string} ns
  * @returns {HTMLElement[]}
  */
-export function tiles({ nodes, workloads, pods }, report, ns) {
+export function tiles({ nodes, workloads }, report, ns) {
   const isUp = (/** @type {KubeObject} */ item) => !['bad', 'warning'].includes(workloadState(item.kind, item).tone);
-  const active = pods?.filter(({ cells }) => !['Completed', 'Succeeded'].includes(cells[2]));
+  const pods = report?.pods;
   return [
     report?.servers && serversTile(report.servers),
     nodes && tile('node', 'Nodes', {
@@ -61,7 +61,7 @@ export function tiles({ nodes, workloads, pods }, report, ns) {
       ...readiness(workloads.filter(isUp).length, workloads.length), link: href(['workloads'], { ns }),
     }),
     pods && tile('pod', 'Pods', {
-      ...readiness(active.filter((pod) => podState(pod).tone === 'good').length, active.length),
+      ...readiness(pods.ready, pods.ready + pods.starting + pods.failing),
       link: href(listPath(PODS), { ns }),
     }),
     report?.backup && backupTile(report.backup),

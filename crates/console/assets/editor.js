@@ -18,7 +18,7 @@ const MAX_ATTEMPTS = 5;
 export function withoutManagedFields(yaml) {
   const lines = yaml.split('\n');
   const metadata = lines.indexOf('metadata:');
-  const start = lines.findIndex((line, index) => index > metadata && /^ +managedFields:/.test(line));
+  const start = lines.findIndex((line, index) => index > metadata && /^ {2}managedFields:/.test(line));
   if (metadata < 0 || start < 0 || lines.slice(metadata + 1, start).some((line) => /^\S/.test(line))) return yaml;
   const indent = lines[start].search(/\S/);
   const item = `${' '.repeat(indent)}-`;
@@ -28,18 +28,31 @@ export function withoutManagedFields(yaml) {
   return [...lines.slice(0, start), ...lines.slice(end)].join('\n');
 }
 
+/** Matches the top-level `metadata` block. Keys with the same names elsewhere are the user's data. */
+const METADATA = /^metadata:.*\n(?:[ #].*\n?|\n)*/m;
+
+/** Matches the lines of fields directly in a `metadata` block, however far the user has indented it. */
+function metadataField(block, names) {
+  const indent = /^ +(?=[^ #\n])/m.exec(block)?.[0] ?? '';
+  return new RegExp(`^(${indent}(?:${names}): *)(.*)(\\n?)`, 'gm');
+}
+
 /** Replaces the resource version in a YAML text. */
 export function withVersion(yaml, version) {
-  return yaml.replace(/^( +resourceVersion: *).*$/m, (_, key) => `${key}"${version}"`);
+  return yaml.replace(METADATA, (block) => (
+    block.replace(metadataField(block, 'resourceVersion'), (_, key, old, end) => `${key}"${version}"${end}`)
+  ));
 }
 
 function versionOf(yaml) {
-  return /^ +resourceVersion: *["']?([^"'\n]*)/m.exec(yaml)?.[1] ?? '';
+  const [block = ''] = METADATA.exec(yaml) ?? [];
+  return metadataField(block, 'resourceVersion').exec(block)?.[2].replace(/["']/g, '') ?? '';
 }
 
-/** Removes the parts that change without anybody editing the object: its status, version and generation. */
-export function withoutStatus(yaml) {
-  return yaml.replace(/^status:.*\n?(?:[ -].*\n?|\n)*/m, '').replace(/^ {2}(resourceVersion|generation): .*\n/gm, '');
+/** Removes the parts that change without anybody editing the object: its version, its generation and any status. */
+export function editableText(yaml, hasStatusSubresource) {
+  const text = yaml.replace(METADATA, (block) => block.replace(metadataField(block, 'resourceVersion|generation'), ''));
+  return hasStatusSubresource ? text.replace(/^status:.*\n?(?:[ -].*\n?|\n)*/m, '') : text;
 }
 
 export async function showEditor({ main, apiResource, object, signal }) {
@@ -55,6 +68,7 @@ export async function showEditor({ main, apiResource, object, signal }) {
   /** The server's version of the text, on which the user's changes are based. */
   let base = '';
 
+  const withoutStatus = (yaml) => editableText(yaml, apiResource.subresources.includes('status'));
   const run = async (action) => {
     // What is typed during a request would be overwritten by its result.
     review.disabled = save.disabled = text.input.readOnly = true;

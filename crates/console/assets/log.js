@@ -2,7 +2,7 @@
 // resumes where it left off.
 
 import { apiPath, withQuery } from './api.js';
-import { containersOf, diagnosePod } from './diagnosis.js';
+import { containersOf, failureLog } from './diagnosis.js';
 import { el, render, throttle } from './dom.js';
 import { formatCount, stripControlSequences } from './format.js';
 import { icon } from './icons.js';
@@ -49,7 +49,7 @@ export function showLog({ main, apiResource: { knownKind }, object, observers, s
   const { name, namespace } = object.metadata;
   const isPod = knownKind === 'Pod';
   const names = containersOf(isPod ? object : object.spec.template).map(({ container: entry }) => entry.name);
-  const failing = isPod && diagnosePod(object)?.log?.container;
+  const failing = isPod && failureLog(object)?.container;
   const container = el('select', { 'aria-label': 'Container', hidden: names.length < 2 },
     el('option', { value: '' }, 'All containers'),
     names.map((option) => el('option', { selected: option === failing }, option)));

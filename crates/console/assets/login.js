@@ -3,9 +3,12 @@
 import { getJson } from './api.js';
 import { el } from './dom.js';
 import { draftTexts } from './drafts.js';
+import { ProblemList, readReport } from './problems.js';
 import { saveCredentials } from './session.js';
 import { button, download, errorMessage, heading, logo, notice } from './ui.js';
 
+/** Milliseconds between attempts to open the console during an outage. */
+const RETRY_INTERVAL = 3000;
 const TOKEN_COMMAND = 'kubectl create token ACCOUNT --duration=8h';
 const ACCOUNT_COMMANDS = [
   'kubectl create serviceaccount ACCOUNT',
@@ -17,6 +20,10 @@ const ACCOUNT_COMMANDS = [
  * accepts the credentials.
  */
 export async function showLogin(main, problem, startSession) {
+  if (problem?.code >= 500) {
+    showOutage(main, problem, startSession);
+    return;
+  }
   const message = el('div', {}, problem && errorMessage(problem));
   const fail = (error) => message.replaceChildren(errorMessage(error));
   const page = el('div', { class: 'login' }, el('header', {}, logo(), heading('Log in to Kybern')), message, drafts());
@@ -37,8 +44,9 @@ export async function showLogin(main, problem, startSession) {
     event.preventDefault();
     saveCredentials({ token: token.value.trim() });
     startSession().catch((error) => {
+      if (error.code >= 500) return showOutage(main, error, startSession);
       saveCredentials(null);
-      fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
+      return fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
     });
   };
   page.append(
@@ -54,6 +62,26 @@ export async function showLogin(main, problem, startSession) {
       el('pre', {}, ACCOUNT_COMMANDS)),
   );
   token.focus();
+}
+
+/** Explains why the cluster does not answer, which no other login would change. Opens the console once it is back. */
+function showOutage(main, problem, startSession) {
+  const details = el('div', {}, errorMessage(problem));
+  const page = el('div', { class: 'login' }, el('header', {}, logo(), heading('The cluster is not available')), details,
+    el('p', {}, 'Running pods keep running. This page opens the console when the cluster is back.'), drafts());
+  main.replaceChildren(page);
+  const list = new ProblemList(() => {}, undefined);
+  const retry = async () => {
+    if (!page.isConnected) return;
+    readReport('').then(({ problems, problemCount }) => {
+      if (problemCount > 0) details.replaceChildren(...list.elements(problems, problemCount));
+    }, () => {});
+    await startSession().catch((error) => {
+      if (error.code >= 400 && error.code < 429) showLogin(main, error, startSession);
+      else setTimeout(retry, RETRY_INTERVAL);
+    });
+  };
+  retry();
 }
 
 function drafts() {

@@ -50,7 +50,7 @@ function stateOf({ kind, object }) {
   if (kind === 'Service') return { text: (spec.ports ?? []).map(({ port }) => `:${port}`).join(' ') };
   if (kind === 'PersistentVolumeClaim') {
     return status?.phase === 'Bound'
-      ? { text: status.capacity?.storage, tone: 'good' }
+      ? { text: status.capacity?.storage }
       : { text: status?.phase, tone: 'warning' };
   }
   return { text: kind === 'Ingress' ? spec.rules?.[0]?.host : COLUMNS.Routes.includes(kind) && spec?.hostnames?.[0] };

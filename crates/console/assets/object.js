@@ -3,7 +3,7 @@
 import { isAllowed, scope } from './access.js';
 import { KINDS_WITH_LOG, actionButtons } from './actions.js';
 import { apiPath } from './api.js';
-import { diagnosePod } from './diagnosis.js';
+import { failureLog } from './diagnosis.js';
 import { el, render } from './dom.js';
 import { showObjectEvents } from './events.js';
 import { findCondition, nodeState, workloadState } from './health.js';
@@ -57,9 +57,9 @@ function stateOf(kind, object) {
   if (object.metadata.deletionTimestamp) return { text: 'Being deleted', tone: 'warning' };
   if (kind === 'Node') return nodeState(object);
   if (Object.hasOwn(WORKLOADS, kind) || kind === 'ReplicaSet') return workloadState(kind, object);
-  if (kind === 'Pod' && diagnosePod(object)) return { text: phase === 'Running' ? 'Failing' : phase, tone: 'bad' };
+  if (kind === 'Pod' && failureLog(object)) return { text: phase === 'Running' ? 'Failing' : phase, tone: 'bad' };
   if (phase === 'Running' && ready === 'False') return { text: 'Not ready', tone: 'warning' };
-  if (typeof phase === 'string') return { text: phase, tone: ['Running', 'Bound', 'Active'].includes(phase) && 'good' };
+  if (typeof phase === 'string') return { text: phase, tone: ['Running', 'Active'].includes(phase) && 'good' };
   return ready ? { text: ready === 'True' ? 'Ready' : 'Not ready', tone: ready === 'True' ? 'good' : 'warning' } : null;
 }
 

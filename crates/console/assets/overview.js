@@ -1,19 +1,19 @@
 // The overview: whether everything is fine, the problems with their causes, and the cluster's key figures.
 
 import { scope } from './access.js';
-import { apiPath, getJson, send } from './api.js';
+import { apiPath } from './api.js';
 import { certificatesCard, nodesCard, serversCard, tiles, warningsCard, workloadsCard } from './cards.js';
 import { usageCharts } from './chart.js';
 import { el, render, throttle } from './dom.js';
 import { formatCount, parseQuantity } from './format.js';
-import { findProblems, serverProblems, summarize } from './health.js';
+import { isReady, summarize } from './health.js';
 import { icon } from './icons.js';
-import { ProblemList, mergeProblems } from './problems.js';
+import { ProblemList, followReport } from './problems.js';
 import { EVENTS, NODES, PODS, WORKLOADS } from './resources.js';
 import { chooseNamespace } from './shell.js';
 import { button, errorText, heading, notice } from './ui.js';
-import { NODE_METRICS, POD_METRICS, SAMPLE_INTERVAL, Series, followSeries } from './usage.js';
-import { followList, poll } from './watch.js';
+import { NODE_METRICS, POD_METRICS, Series, followSeries } from './usage.js';
+import { followList } from './watch.js';
 
 const UNCHECKED_REASONS = {
   forbidden: 'you may not read them',
@@ -35,7 +35,7 @@ export function showOverview(main, { query }, signal) {
   const lists = {};
   /** The server's report: undefined until the first answer, and null if the server makes none. */
   let report;
-  let readinessProblems = [];
+  let reportError;
   let usage = { series: new Series(), byNode: new Map() };
 
   const update = throttle(() => {
@@ -43,18 +43,17 @@ export function showOverview(main, { query }, signal) {
     const [nodes, pods, events] = [lists.nodes, lists.pods, lists.events].map(itemsOf);
     const ofKind = (kind) => itemsOf(lists[kind])?.map((item) => Object.assign(item, { kind })) ?? [];
     const workloads = itemsOf(lists.Deployment) && ['Deployment', 'StatefulSet', 'DaemonSet'].flatMap(ofKind);
-    const objects = { nodes: nodes ?? [], pods: pods ?? [], deployments: ofKind('Deployment'), jobs: ofKind('Job') };
-    const reported = report?.problems ?? [];
-    const isGone = (key) => pods !== null && !lists.pods.items.has(key);
-    const found = mergeProblems(reported, [...readinessProblems, ...findProblems(objects)], isGone);
-    const total = found.length + (report?.problemCount ?? 0) - reported.length;
-    if (lists.pods.error && !pods) {
-      render(verdict, banner('warning', 'The pods could not be checked', errorText(lists.pods.error)));
-    } else if (pods && (total > 0 || report !== undefined)) {
-      render(verdict, verdictBanner(found, total, summarize(objects, found).slice(0, -1).join(' ')));
+    const objects = { nodes: nodes ?? [], pods: pods ?? [] };
+    const total = report?.problemCount ?? 0;
+    if (reportError) {
+      render(verdict, banner('warning', 'The cluster could not be checked', errorText(reportError)));
+    } else if (report && total === 0 && !report.pods) {
+      render(verdict, banner('warning', 'The pods could not be checked', 'The reason is at the end of this page.'));
+    } else if (report) {
+      render(verdict, verdictBanner(total, pods ? summarize(objects) : ''));
     }
-    render(problems, problemList.elements(found, total));
-    render(figures, tiles({ nodes, workloads, pods }, report, namespace));
+    render(problems, problemList.elements(report?.problems ?? [], total));
+    render(figures, tiles({ nodes, workloads }, report, namespace));
     const limits = ['cpu', 'memory'].map((resource) => (namespace ? 0 : allocatable(objects.nodes, resource)));
     render(charts, usageCharts(usage.series, ...limits));
     render(left, nodes && !namespace && nodesCard(nodes, usage.byNode, namespace),
@@ -65,16 +64,18 @@ export function showOverview(main, { query }, signal) {
   }, 200);
   const problemList = new ProblemList(update, signal);
 
-  const follow = (name, path, options) => { lists[name] = followList(path, { ...options, signal, onchange: update }); };
+  const refreshReport = followReport(namespace, signal, (next, error) => {
+    [report, reportError] = [next ?? report ?? null, error];
+    update();
+  });
+  const onchange = () => {
+    refreshReport();
+    update();
+  };
+  const follow = (name, path, options) => { lists[name] = followList(path, { ...options, signal, onchange }); };
   follow('pods', apiPath(PODS, namespace), { table: true });
   follow('nodes', apiPath(NODES));
-  poll(async (visibleSignal) => {
-    report = await readReport(namespace, visibleSignal).catch(() => report ?? null);
-    update();
-    readinessProblems = await readServerProblems(visibleSignal);
-    update();
-  }, SAMPLE_INTERVAL, signal);
-  for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'Job']) {
+  for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet']) {
     follow(kind, apiPath(WORKLOADS[kind], namespace));
   }
   follow('events', apiPath(EVENTS, namespace), { query: { fieldSelector: 'type=Warning' } });
@@ -93,17 +94,18 @@ function itemsOf({ items, isComplete }) {
 }
 
 function allocatable(nodes, resource) {
-  return nodes.reduce((total, { status }) => total + (parseQuantity(status?.allocatable?.[resource]) || 0), 0);
+  // Only the nodes that are ready report their usage.
+  return nodes.filter(isReady)
+    .reduce((total, { status }) => total + (parseQuantity(status?.allocatable?.[resource]) || 0), 0);
 }
 
 function banner(tone, text, note) {
   return el('div', { class: `verdict ${tone}` }, icon(tone), el('div', {}, el('h2', {}, text), el('p', {}, note)));
 }
 
-function verdictBanner(problems, total, note) {
+function verdictBanner(total, note) {
   if (total === 0) return banner('good', 'Everything is fine', note);
-  const tone = problems.some(({ severity }) => severity === 'error') ? 'bad' : 'warning';
-  return banner(tone, `${formatCount(total, 'problem')} ${total === 1 ? 'needs' : 'need'} your attention`, note);
+  return banner('bad', `${formatCount(total, 'problem')} ${total === 1 ? 'needs' : 'need'} your attention`, note);
 }
 
 /** Returns sentences that say what the overview leaves out, and why. */
@@ -114,19 +116,4 @@ function uncheckedNotes(report, nodes) {
     const names = unchecked.filter((entry) => entry.reason === reason).map(({ resource }) => resource);
     return names.length > 0 && el('p', {}, `Not checked, because ${text}: ${names.join(', ')}.`);
   });
-}
-
-/** Resolves to what the checks of `kybern doctor` find with the user's permissions. */
-function readReport(namespace, signal) {
-  return getJson('/kybern/v1/overview', { method: 'POST', body: JSON.stringify({ namespace }), signal });
-}
-
-async function readServerProblems(signal) {
-  try {
-    await send('/readyz?verbose', { accept: 'text/plain', signal });
-    return [];
-  } catch (error) {
-    // A lost connection has its own notice.
-    return error.code === 500 ? serverProblems(error.message) : [];
-  }
 }

@@ -1,22 +1,22 @@
-// The problems on the overview. The server finds them with the checks of `kybern doctor`. The page adds what it sees in
-// its own watches, which is more recent, and is all there is if the server makes no report.
+// The problems that the server finds with the checks of `kybern doctor`. The page has no checks of its own.
 
 import { apiPath, getJson } from './api.js';
-import { diagnosePod, lastLogLines } from './diagnosis.js';
+import { lastLogLines } from './diagnosis.js';
 import { el } from './dom.js';
 import { icon } from './icons.js';
 import { PODS } from './resources.js';
 import { href, referencePath } from './router.js';
+import { poll } from './watch.js';
 
 /** @import { KubeObject } from './resources.js' */
 
 /**
  * @typedef {object} Problem
- * @property {string} severity `error` or `warning`.
- * @property {string} text
- * @property {string} [link]
- * @property {string} [remedy] Backticks mark commands.
- * @property {string[]} [subjects] The objects that it is about, as `KIND/NAMESPACE/NAME`.
+ * @property {string} subject
+ * @property {string} cause
+ * @property {string} remedy Backticks mark commands.
+ * @property {{ apiVersion: string, kind: string, namespace: string, name: string } | null} object
+ * @property {string[]} [otherNames] The other affected objects of the same kind and namespace.
  */
 
 /** The number of problems for which the pod and its log are read. */
@@ -26,40 +26,63 @@ const FIRST_PROBLEMS = 5;
 const MAX_PROBLEMS = 100;
 /** Milliseconds after which an explanation is read again. */
 const EXPLANATION_PERIOD = 15_000;
+/** The shortest and the longest time between two reports, in milliseconds. */
+const MIN_REPORT_INTERVAL = 2000;
+const MAX_REPORT_INTERVAL = 15_000;
 
 /** @param {string} text */
-function sentence(text) {
+export function sentence(text) {
   return text && `${text[0].toUpperCase()}${text.slice(1)}${/[.`]$/.test(text) ? '' : '.'}`;
 }
 
 /**
- * Merges the problems in the server's report with those that the page has found, so that each appears once.
- * @param {KubeObject[]} reported
- * @param {Problem[]} found
- * @param {(key: string) => boolean} isGone Returns true if the pod `NAMESPACE/NAME` no longer exists.
- * @returns {Problem[]}
+ * Resolves to what the server finds with the user's permissions.
+ * @param {string} namespace
+ * @param {AbortSignal} [signal]
  */
-export function mergeProblems(reported, found, isGone) {
-  const current = reported.filter(({ object }) => object?.kind !== 'Pod'
-    || !isGone(`${object.namespace}/${object.name}`));
-  const fromServer = current.map(({ subject, cause, remedy, object }) => {
-    const subjects = object ? [`${object.kind}/${object.namespace}/${object.name}`] : [];
-    const same = found.find((problem) => problem.subjects?.includes(subjects[0]));
-    return {
-      severity: same?.severity ?? 'error',
-      text: sentence(`${subject} ${cause}`),
-      remedy: sentence(remedy),
-      link: object ? href(referencePath(object)) : undefined,
-      subjects,
-    };
-  });
-  const covered = new Set(fromServer.flatMap(({ subjects }) => subjects));
-  return [...fromServer, ...found.filter(({ subjects = [] }) => !subjects.some((subject) => covered.has(subject)))];
+export function readReport(namespace, signal) {
+  return getJson('/kybern/v1/overview', { method: 'POST', body: JSON.stringify({ namespace }), signal });
+}
+
+/**
+ * Reads the report again and again. Returns a function that asks for the next one sooner, because an object has changed.
+ * @param {string} namespace
+ * @param {AbortSignal} signal
+ * @param {(report: KubeObject | null, error?: any) => void} onreport
+ */
+export function followReport(namespace, signal, onreport) {
+  let [earliest, latest, hasChanged] = [0, 0, false];
+  poll((/** @type {AbortSignal} */ visibleSignal) => {
+    const start = performance.now();
+    if (start < (hasChanged ? Math.min(earliest, latest) : latest)) return;
+    [earliest, latest, hasChanged] = [Infinity, Infinity, false];
+    const onerror = (/** @type {any} */ error) => visibleSignal.aborted || onreport(null, error);
+    readReport(namespace, visibleSignal).then(onreport, onerror).finally(() => {
+      const end = performance.now();
+      [earliest, latest] = [end + Math.max(MIN_REPORT_INTERVAL, 10 * (end - start)), end + MAX_REPORT_INTERVAL];
+    });
+  }, MIN_REPORT_INTERVAL / 4, signal);
+  return () => { hasChanged = true; };
+}
+
+/**
+ * Returns true if a problem affects an object.
+ * @param {Problem} problem
+ * @param {string} kind
+ * @param {KubeObject} object
+ */
+export function isAbout({ object, otherNames = [] }, kind, { metadata: { namespace = '', name } }) {
+  return object?.kind === kind && object.namespace === namespace && (object.name === name || otherNames.includes(name));
+}
+
+/** @param {string} remedy */
+export function remedyElement(remedy) {
+  return el('p', {}, sentence(remedy).split('`').map((part, index) => (index % 2 ? el('code', {}, part) : part)));
 }
 
 /** Shows problems. Those of pods get the end of their log. */
 export class ProblemList {
-  /** @type {Map<string, { time: number, cause?: string, remedy?: string, log?: string }>} */
+  /** @type {Map<string, { time: number, log?: string }>} */
   #explanations = new Map();
   #onchange;
   #signal;
@@ -93,31 +116,28 @@ export class ProblemList {
    * @param {Problem} problem
    * @param {boolean} isExplained
    */
-  #item({ severity, text, link, remedy, subjects = [] }, isExplained) {
-    const explanation = isExplained && subjects[0]?.startsWith('Pod/') ? this.#explain(subjects[0]) : undefined;
-    const advice = remedy || [explanation?.cause, explanation?.remedy].filter(Boolean).join(' ');
-    const tone = severity === 'error' ? 'bad' : 'warning';
-    return el('li', { class: tone }, icon(tone),
+  #item({ subject, cause, remedy, object }, isExplained) {
+    const log = isExplained && object?.kind === 'Pod' && this.#lastLogLine(object);
+    const link = object ? href(referencePath(object)) : undefined;
+    return el('li', { class: 'bad' }, icon('bad'),
       el('div', {},
-        el(link ? 'a' : 'strong', { href: link }, text),
-        explanation?.log && el('samp', {}, explanation.log),
-        advice && el('p', {}, advice.split('`').map((part, index) => (index % 2 ? el('code', {}, part) : part)))),
+        el(link ? 'a' : 'strong', { href: link }, sentence(`${subject} ${cause}`)),
+        log && el('samp', {}, log),
+        remedyElement(remedy)),
       link && icon('right'));
   }
 
-  /** @param {string} subject */
-  #explain(subject) {
-    const known = this.#explanations.get(subject);
-    if (known && Date.now() - known.time < EXPLANATION_PERIOD) return known;
-    this.#explanations.set(subject, { ...known, time: Date.now() });
-    const [, namespace, name] = subject.split('/');
-    getJson(apiPath(PODS, namespace, name), { signal: this.#signal }).then(async (pod) => {
-      const diagnosis = diagnosePod(pod);
-      if (!diagnosis) return;
-      const log = await lastLogLines(pod, diagnosis, 1, this.#signal) || diagnosis.detail || known?.log;
-      this.#explanations.set(subject, { time: Date.now(), cause: diagnosis.cause, remedy: diagnosis.remedy, log });
+  /** @param {{ namespace: string, name: string }} reference */
+  #lastLogLine({ namespace, name }) {
+    const path = apiPath(PODS, namespace, name);
+    const known = this.#explanations.get(path);
+    if (known && Date.now() - known.time < EXPLANATION_PERIOD) return known.log;
+    this.#explanations.set(path, { ...known, time: Date.now() });
+    getJson(path, { signal: this.#signal }).then(async (pod) => {
+      const log = await lastLogLines(pod, 1, this.#signal) || known?.log;
+      this.#explanations.set(path, { time: Date.now(), log });
       this.#onchange();
     }).catch(() => {});
-    return known;
+    return known?.log;
   }
 }

@@ -3,21 +3,26 @@
 import { apiPath } from './api.js';
 import { usageCharts } from './chart.js';
 import { contentCards, detailsCard } from './describe.js';
-import { diagnosePod, lastLogLines } from './diagnosis.js';
+import { failureLog, lastLogLines } from './diagnosis.js';
 import { el, render, throttle } from './dom.js';
 import { formatSelector, parseQuantity } from './format.js';
 import { ownerOf } from './health.js';
 import { followTable, tableView } from './list.js';
 import { RelationMap } from './map.js';
+import { followReport, isAbout, remedyElement, sentence } from './problems.js';
 import { PODS, REPLICA_SETS, WORKLOADS, findResource } from './resources.js';
 import { card, notice, objectLink } from './ui.js';
 import { NODE_METRICS, POD_METRICS, followSeries } from './usage.js';
+import { showVolumes } from './volumes.js';
 import { followList, keyOf } from './watch.js';
 
 /** @import { ObjectView } from './object.js' */
+/** @import { Problem } from './problems.js' */
 /** @import { KubeObject } from './resources.js' */
 
 const EXCERPT_LINES = 5;
+/** The kinds whose page shows problems, besides those that have pods. */
+const CHECKED_KINDS = ['Pod', 'CronJob', 'ReplicationController', 'PersistentVolumeClaim'];
 /** The data and rules of these kinds need the whole width of the page. */
 const WIDE_KINDS = ['ConfigMap', 'Secret', 'Role', 'ClusterRole'];
 
@@ -62,28 +67,56 @@ function historyLink(pod) {
 }
 
 /**
- * Returns a function that shows why the first failing one of some pods fails.
- * @param {HTMLElement} parent
- * @param {boolean} namesPod
- * @param {AbortSignal} signal
- * @returns {(pods: KubeObject[]) => void}
+ * Returns the first problem of some pods, or else that of their object.
+ * @param {Problem[]} problems
+ * @param {KubeObject[]} pods
+ * @param {ObjectView} view
+ * @returns {{ pod?: KubeObject, text: string, remedy?: string } | undefined}
  */
-function diagnosisView(parent, namesPod, signal) {
+function firstProblem(problems, pods, { apiResource: { knownKind: kind }, object }) {
+  for (const problem of problems) {
+    const pod = pods.find((candidate) => isAbout(problem, 'Pod', candidate));
+    if (pod) return { pod, text: `pod ${pod.metadata.name} ${problem.cause}`, remedy: problem.remedy };
+  }
+  // A pod that has ended is no problem of the cluster, but its page and that of its Job show how it ended.
+  const pod = ['Pod', 'Job'].includes(kind) ? pods.find(({ status }) => status?.phase === 'Failed') : undefined;
+  const own = problems.find((problem) => isAbout(problem, kind, object));
+  if (own) return { pod, text: `${own.subject} ${own.cause}`, remedy: own.remedy };
+  return kind === 'Pod' && pod ? { pod, text: pod.status.message ?? 'the pod has failed' } : undefined;
+}
+
+/**
+ * Shows what the server finds wrong with an object or its pods. Returns the function to call when they change.
+ * @param {HTMLElement} parent
+ * @param {ObjectView} view
+ * @returns {(pods?: KubeObject[]) => void}
+ */
+function diagnosisView(parent, view) {
   let shown = '';
-  return async (pods) => {
-    const pod = pods.find(diagnosePod);
-    const diagnosis = pod && diagnosePod(pod);
-    const key = JSON.stringify([pod?.metadata.uid, diagnosis]);
+  /** @type {{ problems: Problem[], pods: KubeObject[] }} */
+  const known = { problems: [], pods: [] };
+  const show = async () => {
+    const { pod, text, remedy } = firstProblem(known.problems, known.pods, view) ?? {};
+    const key = JSON.stringify([pod?.metadata.uid, pod?.metadata.resourceVersion, text, remedy]);
     if (key === shown) return;
     shown = key;
-    const excerpt = diagnosis && await lastLogLines(pod, diagnosis, EXCERPT_LINES, signal);
+    const excerpt = pod && await lastLogLines(pod, EXCERPT_LINES, view.signal);
     if (key !== shown) return;
-    render(parent, diagnosis && notice('bad',
-      el('strong', {}, namesPod && ['Pod ', objectLink(PODS, pod), ': '], diagnosis.cause),
-      (excerpt || diagnosis.detail) && el('pre', {}, excerpt || diagnosis.detail),
-      el('p', {}, diagnosis.remedy),
-      el('p', { class: 'links' },
-        diagnosis.log && objectLink(PODS, pod, 'Open the whole log', 'log'), historyLink(pod))));
+    render(parent, text && notice('bad',
+      el('strong', {}, sentence(text)),
+      excerpt && el('pre', {}, excerpt),
+      remedy && remedyElement(remedy),
+      pod && el('p', { class: 'links' },
+        failureLog(pod) && objectLink(PODS, pod, 'Open the whole log', 'log'), historyLink(pod))));
+  };
+  const refresh = followReport(view.object.metadata.namespace ?? '', view.signal, (report) => {
+    known.problems = report?.problems ?? known.problems;
+    show();
+  });
+  return (pods = known.pods) => {
+    known.pods = pods;
+    refresh();
+    show();
   };
 }
 
@@ -110,13 +143,13 @@ export async function showSummary(view) {
   if (signal.aborted) return;
   const query = podQuery(kind, object);
   const [diagnosis, charts, left, right] = ['', 'charts', 'stack', 'stack'].map((name) => el('div', { class: name }));
-  const diagnose = diagnosisView(diagnosis, kind !== 'Pod', signal);
+  const diagnose = query || CHECKED_KINDS.includes(kind) ? diagnosisView(diagnosis, view) : () => {};
   const map = new RelationMap(view, [(query || kind === 'Pod') && 'Pod', kind === 'Deployment' && 'ReplicaSet']);
   const update = () => {
     const cards = contentCards(kind, view.object);
     render(left, detailsCard(kind, view.object), cards.slice(1));
     render(right, cards[0]);
-    if (kind === 'Pod') diagnose([view.object]);
+    diagnose(kind === 'Pod' ? [view.object] : undefined);
   };
   observers.push(throttle(update, 500));
   update();
@@ -138,4 +171,5 @@ export async function showSummary(view) {
     main.append(card(['Pods', pods.count], pods.message, pods.table.node));
   }
   main.append(el('div', { class: WIDE_KINDS.includes(kind) ? 'stack' : 'columns' }, left, right));
+  await showVolumes(view);
 }

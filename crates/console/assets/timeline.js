@@ -71,9 +71,15 @@ export function isSame(a, b) {
 export function withContent(current, { after, isTemplateOnly }) {
   if (isTemplateOnly) return { ...current, spec: { ...current.spec, template: after.spec.template } };
   const { apiVersion, kind, metadata, status } = current;
-  const annotations = { ...after.metadata.annotations,
-    ...filterKeys(metadata.annotations, (key) => BOOKKEEPING.includes(key)) };
-  return { ...after, apiVersion, kind, metadata: { ...metadata, labels: after.metadata.labels, annotations }, status };
+  // An old request to erase a volume, or an old claim or reclaim policy, would erase files that are in use now.
+  const isKept = (/** @type {string} */ key) => BOOKKEEPING.includes(key) || key.startsWith('reclaim.kybern.io/');
+  const annotations = {
+    ...filterKeys(after.metadata.annotations, (key) => !isKept(key)), ...filterKeys(metadata.annotations, isKept),
+  };
+  const { claimRef, persistentVolumeReclaimPolicy } = current.spec ?? {};
+  const binding = kind === 'PersistentVolume' && { spec: { ...after.spec, claimRef, persistentVolumeReclaimPolicy } };
+  const { labels } = after.metadata;
+  return { ...after, ...binding, apiVersion, kind, metadata: { ...metadata, labels, annotations }, status };
 }
 
 /**

@@ -67,6 +67,7 @@ const SOURCES: &[(&str, &[u8])] = &[
     ("ui.js", include_bytes!("../assets/ui.js")),
     ("usage.js", include_bytes!("../assets/usage.js")),
     ("views.css", include_bytes!("../assets/views.css")),
+    ("volumes.js", include_bytes!("../assets/volumes.js")),
     ("watch.js", include_bytes!("../assets/watch.js")),
     ("workloads.js", include_bytes!("../assets/workloads.js")),
     ("yaml.js", include_bytes!("../assets/yaml.js")),

@@ -108,6 +108,24 @@ await step('a log that the server ends is resumed', async () => {
   await see(/^2 of \d+ lines/);
 });
 
+await step('an outage is not taken for a failed login', async () => {
+  const review = /selfsubjectreviews/;
+  await page.route(review, (route) => route.fulfill({ status: 500, body: 'no leader' }));
+  await show(`r/core/v1/persistentvolumeclaims/${namespace}/receipts`);
+  await page.reload();
+  await heading('The cluster is not available').waitFor();
+  await page.unroute(review);
+  await heading('receipts').waitFor();
+});
+
+await step('a claim shows where its files are, and that deleting it erases them', async () => {
+  await see(/receipts: \/.* on /);
+  await button('More actions').click();
+  await browser.menuItem('Delete').click();
+  await see('The files of these volumes will be erased:');
+  await screenshot('delete-claim');
+});
+
 const editor = await openBrowser(serverUrl());
 await editor.step('a missing permission keeps the text', async () => {
   const manifest = 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: mine\n';

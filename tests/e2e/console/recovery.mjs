@@ -22,7 +22,7 @@ async function followTrail({ page, step, link, see, screenshot }, who) {
     await problem.waitFor();
     await screenshot(`recovery-${who}-1-overview`);
     await problem.getByRole('link').click();
-    await page.getByRole('alert').filter({ hasText: 'exited with code 1' }).filter({ hasText: REASON }).waitFor();
+    await page.getByRole('alert').filter({ hasText: 'keeps ending with code 1' }).filter({ hasText: REASON }).waitFor();
     await screenshot(`recovery-${who}-2-pod`);
     await link('Open the whole log').click();
     await page.getByRole('log').getByText(REASON).first().waitFor();

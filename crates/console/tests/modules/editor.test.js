@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { changes, diff, merge } from '../../assets/diff.js';
-import { withVersion, withoutManagedFields } from '../../assets/editor.js';
+import { editableText, withVersion, withoutManagedFields } from '../../assets/editor.js';
 import { dropRepeatedLines, splitLine } from '../../assets/log.js';
 
 const text = (letters) => [...letters].join('\n');
@@ -51,4 +51,12 @@ test('a resumed log repeats no lines', () => {
   const remaining = dropRepeatedLines(lines, '2026-01-01T00:00:01.12Z');
   assert.deepEqual(remaining.map(([, line]) => line), ['text .123456789', 'text .2']);
   assert.deepEqual(dropRepeatedLines(lines, '2026-01-01T00:00:02Z'), []);
+});
+
+test('keys that only look like metadata are data', () => {
+  const start = 'data:\n  generation: "1"\n  resourceVersion: a\nmetadata:\n  labels:\n    resourceVersion: b\n';
+  const yaml = `${start}  generation: 4\n  resourceVersion: "5"\nspec:\n  generation: 2\nstatus:\n  a: 1\n`;
+  assert.equal(editableText(yaml, true), `${start}spec:\n  generation: 2\n`);
+  assert.match(editableText(yaml, false), /status/);
+  assert.equal(withVersion(yaml, '6'), yaml.replace('"5"', '"6"'));
 });

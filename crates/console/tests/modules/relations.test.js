@@ -1,9 +1,10 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { diagnosePod } from '../../assets/diagnosis.js';
+import { failureLog } from '../../assets/diagnosis.js';
 import { evictionLoss, isEvictable } from '../../assets/drain.js';
-import { mergeProblems } from '../../assets/problems.js';
+import { isAbout } from '../../assets/problems.js';
 import { relatedTo } from '../../assets/relations.js';
+import { erasedVolumes } from '../../assets/volumes.js';
 
 const API_VERSIONS = { Deployment: 'apps/v1', ReplicaSet: 'apps/v1', HTTPRoute: 'gateway.networking.k8s.io/v1' };
 const object = (kind, name, spec, metadata) => (
@@ -42,27 +43,31 @@ test('objects that own each other do not cause a loop', () => {
   assert.deepEqual(names(a, [b]), ['ConfigMap a', 'ConfigMap b']);
 });
 
-test('a pod is diagnosed from the states of its containers', () => {
-  const cause = (status) => (
-    diagnosePod({ ...shop[6], status: { containerStatuses: [{ name: 'web', ...status }] } })?.cause
-  );
-  const lastState = { terminated: { exitCode: 137, reason: 'OOMKilled' } };
-  assert.equal(cause({ state: { running: {} }, ready: true, lastState }), undefined);
-  assert.equal(cause({ state: { waiting: { reason: 'ContainerCreating' } } }), undefined);
-  assert.equal(cause({ state: { terminated: { exitCode: 0 } } }), undefined);
-  assert.equal(cause({ state: { waiting: { reason: 'CrashLoopBackOff' } }, lastState, restartCount: 2 }),
-    'Container web ran out of memory (2 restarts so far).');
-  assert.match(cause({ state: { waiting: { reason: 'ErrImagePull' } } }), /cannot get the image/);
+test('the log of the failed run is chosen', () => {
+  const log = (status) => failureLog({ status: { containerStatuses: [{ name: 'web', ...status }] } });
+  const lastState = { terminated: { exitCode: 137 } };
+  assert.equal(log({ state: { running: {} }, ready: true, lastState }), null);
+  assert.equal(log({ state: { terminated: { exitCode: 0 } }, lastState }), null);
+  assert.deepEqual(log({ state: { running: {} }, lastState }), { container: 'web', previous: true });
 });
 
-test('a problem that both the server and the page find appears once, and ends with its pod', () => {
-  const reported = [{ subject: 'pod shop/a', cause: 'crashes', remedy: 'x',
-    object: { kind: 'Pod', namespace: 'shop', name: 'a' } }];
-  const found = [{ text: 'Same.', subjects: ['Pod/shop/b', 'Pod/shop/a'] },
-    { text: 'Other.', subjects: ['Job/shop/a'] }];
-  assert.deepEqual(mergeProblems(reported, found, () => false)
-    .map(({ text }) => text), ['Pod shop/a crashes.', 'Other.']);
-  assert.deepEqual(mergeProblems(reported, [], () => true), []);
+test('a problem is about each of its pods', () => {
+  const problem = { object: { kind: 'Pod', namespace: 'shop', name: 'a' }, otherNames: ['b'] };
+  const isAffected = (name) => isAbout(problem, 'Pod', { metadata: { namespace: 'shop', name } });
+  assert.deepEqual(['a', 'b', 'c'].map(isAffected), [true, true, false]);
+});
+
+test('a deletion names the volumes that it erases', () => {
+  const claims = ['a', 'kept', 'hidden'].map((name) => (
+    { metadata: { namespace: 'shop', name, uid: name, ownerReferences: [{ uid: `${name}-set` }] }, spec: { volumeName: name } }
+  ));
+  const volumes = [['a', 'Delete'], ['kept', 'Retain']].map(([name, persistentVolumeReclaimPolicy]) => (
+    { metadata: { name }, spec: { persistentVolumeReclaimPolicy, local: { path: '/data' } } }
+  ));
+  const erased = (kind, uid) => erasedVolumes(kind, { metadata: { uid } }, claims, volumes);
+  assert.deepEqual(erased('Namespace', ''), ['a: /data', 'shop/hidden, unless its volume has the policy Retain']);
+  assert.deepEqual(erased('StatefulSet', 'a-set'), ['a: /data']);
+  assert.deepEqual(erased('PersistentVolumeClaim', 'kept'), []);
 });
 
 test('a drain skips DaemonSets, and warns of what would be lost', () => {

@@ -78,3 +78,13 @@ test('the diff of a Secret shows which values changed, but none of them', () => 
   assert.doesNotMatch(texts.join(), /c2VjcmV0|b2xk|bmV3/);
   assert.match(texts[1], /a: hidden\n {2}b: hidden, new value/);
 });
+
+test('an earlier version brings nothing back that erases files', () => {
+  const spec = { claimRef: { uid: 'new' }, persistentVolumeReclaimPolicy: 'Retain' };
+  const after = {
+    metadata: { annotations: { 'reclaim.kybern.io/a': 'delete' } },
+    spec: { claimRef: { uid: 'old' }, persistentVolumeReclaimPolicy: 'Delete' },
+  };
+  assert.deepEqual(withContent({ kind: 'PersistentVolume', metadata: {}, spec }, { after }).spec, spec);
+  assert.deepEqual(withContent({ kind: 'Node', metadata: {} }, { after }).metadata.annotations, {});
+});

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { toError } from '../../assets/api.js';
-import { withoutStatus } from '../../assets/editor.js';
+import { editableText } from '../../assets/editor.js';
 import { splitAtMatches } from '../../assets/loglines.js';
 import { blockScalarLines, readHeader, splitDocuments, toYaml, tokenize } from '../../assets/yaml.js';
 
@@ -60,7 +60,7 @@ test('errors are also read from YAML', () => {
 test('only what controllers change is ignored in a conflict', () => {
   const text = 'metadata:\n  generation: 2\n  name: a\n  resourceVersion: "5"\n'
     + 'status:\n  a:\n  - b\nzone:\n  status: kept\n';
-  assert.equal(withoutStatus(text), 'metadata:\n  name: a\nzone:\n  status: kept\n');
+  assert.equal(editableText(text, true), 'metadata:\n  name: a\nzone:\n  status: kept\n');
 });
 
 test('a search in a log takes its text literally', () => {

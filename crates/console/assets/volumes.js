@@ -1,0 +1,105 @@
+// Shows where the files of volumes are, and which of them a deletion erases or leaves behind.
+
+import { apiPath, getJson } from './api.js';
+import { el } from './dom.js';
+import { card, notice, objectLink } from './ui.js';
+
+/** @import { ObjectView } from './object.js' */
+/** @import { KubeObject } from './resources.js' */
+
+const VOLUMES = { group: '', version: 'v1', plural: 'persistentvolumes' };
+const CLAIMS = { group: '', version: 'v1', plural: 'persistentvolumeclaims' };
+const HOSTNAME_LABEL = 'kubernetes.io/hostname';
+const MAX_LISTED = 10;
+
+/**
+ * Returns the hosts to which a volume is tied.
+ * @param {KubeObject} volume
+ * @returns {string[]}
+ */
+function hostsOf({ spec }) {
+  return (spec.nodeAffinity?.required?.nodeSelectorTerms ?? []).flatMap(({ matchExpressions = [] }) => matchExpressions)
+    .filter(({ key, operator }) => key === HOSTNAME_LABEL && operator === 'In').flatMap(({ values }) => values);
+}
+
+/** @param {KubeObject} volume */
+function describeVolume(volume) {
+  const { claimRef, local, hostPath, csi } = volume.spec;
+  const hosts = hostsOf(volume).join(', ');
+  const place = [(local ?? hostPath)?.path ?? csi?.driver, hosts && `on ${hosts}`].filter(Boolean).join(' ');
+  return [claimRef ? `${claimRef.namespace}/${claimRef.name}` : volume.metadata.name, place].filter(Boolean).join(': ');
+}
+
+/**
+ * Resolves to the volumes of a node or a claim.
+ * @param {string} kind
+ * @param {KubeObject} object
+ * @returns {Promise<KubeObject[]>}
+ */
+async function readVolumes(kind, { metadata, spec }) {
+  if (kind === 'PersistentVolumeClaim' && spec.volumeName) return [await getJson(apiPath(VOLUMES, '', spec.volumeName))];
+  if (kind !== 'Node') return [];
+  const { items } = await getJson(apiPath(VOLUMES));
+  return items.filter((volume) => hostsOf(volume).includes(metadata.labels?.[HOSTNAME_LABEL] ?? metadata.name));
+}
+
+/**
+ * Adds the volumes to the page of a node or a claim, if the user may read them.
+ * @param {ObjectView} view
+ */
+export async function showVolumes({ main, apiResource, object }) {
+  const volumes = await readVolumes(apiResource.knownKind, object).catch(() => []);
+  const rows = volumes.map((volume) => (
+    el('li', {}, el('div', { class: 'grow' }, objectLink(VOLUMES, volume), el('small', {}, describeVolume(volume))))
+  ));
+  if (rows.length > 0) main.append(card('Volumes', el('ul', { class: 'rows' }, rows)));
+}
+
+/**
+ * Returns a line for each volume whose files are erased if an object is deleted.
+ * @param {string} kind
+ * @param {KubeObject} object
+ * @param {KubeObject[]} claims The claims in its namespace.
+ * @param {KubeObject[]} volumes Those that the user may read.
+ */
+export function erasedVolumes(kind, { metadata: { uid } }, claims, volumes) {
+  const isDeleted = (/** @type {KubeObject} */ { metadata }) => (
+    kind === 'Namespace' || [metadata, ...metadata.ownerReferences ?? []].some((other) => other.uid === uid)
+  );
+  return claims.filter((claim) => claim.spec.volumeName && isDeleted(claim)).flatMap(({ metadata, spec }) => {
+    const volume = volumes.find((candidate) => candidate.metadata.name === spec.volumeName);
+    if (!volume) return [`${metadata.namespace}/${metadata.name}, unless its volume has the policy Retain`];
+    return volume.spec.persistentVolumeReclaimPolicy === 'Retain' ? [] : [describeVolume(volume)];
+  });
+}
+
+/**
+ * @param {string} text
+ * @param {string[]} lines
+ */
+function listNotice(text, lines) {
+  const more = lines.length > MAX_LISTED ? [`and ${lines.length - MAX_LISTED} more`] : [];
+  const items = [...lines.slice(0, MAX_LISTED), ...more].map((line) => el('li', {}, line));
+  return lines.length > 0 && notice('warning', el('p', {}, text), el('ul', {}, items));
+}
+
+/**
+ * Resolves to the warning about files for the dialog that deletes an object, or to false if none is needed.
+ * @param {string} kind
+ * @param {KubeObject} object
+ */
+export async function deletionWarning(kind, object) {
+  if (kind === 'Node') {
+    const volumes = await readVolumes(kind, object).catch(() => []);
+    return listNotice('These volumes cannot be used without the node:', volumes.map(describeVolume));
+  }
+  const namespace = kind === 'Namespace' ? object.metadata.name : object.metadata.namespace;
+  const claims = namespace && await getJson(apiPath(CLAIMS, namespace)).catch(() => null);
+  if (!claims) {
+    return ['Namespace', 'PersistentVolume', 'PersistentVolumeClaim'].includes(kind)
+      && notice('warning', 'This can erase the files of volumes that do not have the policy Retain.');
+  }
+  if (erasedVolumes(kind, object, claims.items, []).length === 0) return false;
+  const { items } = await getJson(apiPath(VOLUMES)).catch(() => ({ items: [] }));
+  return listNotice('The files of these volumes will be erased:', erasedVolumes(kind, object, claims.items, items));
+}
