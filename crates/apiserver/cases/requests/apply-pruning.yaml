@@ -118,3 +118,15 @@
     apply: {template: {spec: {containers: [{name: c, env: [{name: E, valueFrom: {fieldRef: {apiVersion: v1, fieldPath: metadata.uid}}}]}]}}}
   - apply: {template: {spec: {containers: [{name: c, env: [{name: E, value: x}]}]}}}
     values: {/template/spec/containers/0/env: [{name: E, value: x}]}
+- name: an emptied emptyDir stays an emptyDir
+  kind: PodTemplate
+  steps:
+  - apply: {template: {spec: {containers: [{name: c, image: i, securityContext: {runAsUser: 1}}], volumes: [{name: v, emptyDir: {medium: Memory}}]}}}
+  - apply: {template: {spec: {containers: [{name: c, image: i}], volumes: [{name: v, emptyDir: {}}]}}}
+    values: {/template/spec/volumes: [{name: v, emptyDir: {}}]}
+- name: an emptied selector stays
+  apiVersion: policy/v1
+  kind: PodDisruptionBudget
+  steps:
+  - apply: {spec: {minAvailable: 1, selector: {matchLabels: {a: b}}}}
+  - {apply: {spec: {minAvailable: 1, selector: {}}}, values: {/spec/selector: {}}}

@@ -8,3 +8,8 @@
   kind: LimitRange
   steps:
   - {create: {metadata: {name: ""}}, values: {/kind: LimitRange}}
+- name: the subsets of Endpoints are stored as they were sent
+  kind: Endpoints
+  steps:
+  - create: {subsets: [{addresses: [{ip: 192.0.2.2}], ports: [{port: 1}]}, {addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}
+    values: {/subsets/0/addresses: [{ip: 192.0.2.2}], /subsets/1/addresses: [{ip: 192.0.2.1}]}

@@ -47,9 +47,6 @@ impl Strategy for Endpoints {
             tree::for_each(subset, "ports", |port| tree::set_default(port, "protocol", "TCP"));
         });
     }
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
-        super::endpoints_repack::repack_subsets(obj);
-    }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         for subset in root.field("subsets").items() {

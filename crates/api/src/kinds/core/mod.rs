@@ -6,7 +6,6 @@ mod component_status;
 mod config_map;
 mod container_statuses;
 mod endpoints;
-mod endpoints_repack;
 pub(super) mod event;
 mod limit_range;
 mod limit_range_validation;
