@@ -46,7 +46,8 @@ export async function showLogin(main, problem, startSession) {
     startSession().catch((error) => {
       if (error.code >= 500) return showOutage(main, error, startSession);
       saveCredentials(null);
-      return fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
+      const rejection = new Error('The cluster does not accept this token. It may have expired.');
+      return fail(error.code === 401 ? rejection : error);
     });
   };
   page.append(

@@ -45,7 +45,7 @@ export function readReport(namespace, signal) {
 }
 
 /**
- * Reads the report again and again. Returns a function that asks for the next one sooner, because an object has changed.
+ * Reads the report again and again. Returns a function that asks for the next one sooner, after a change.
  * @param {string} namespace
  * @param {AbortSignal} signal
  * @param {(report: KubeObject | null, error?: any) => void} onreport

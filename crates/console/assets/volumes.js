@@ -37,7 +37,9 @@ function describeVolume(volume) {
  * @returns {Promise<KubeObject[]>}
  */
 async function readVolumes(kind, { metadata, spec }) {
-  if (kind === 'PersistentVolumeClaim' && spec.volumeName) return [await getJson(apiPath(VOLUMES, '', spec.volumeName))];
+  if (kind === 'PersistentVolumeClaim' && spec.volumeName) {
+    return [await getJson(apiPath(VOLUMES, '', spec.volumeName))];
+  }
   if (kind !== 'Node') return [];
   const { items } = await getJson(apiPath(VOLUMES));
   return items.filter((volume) => hostsOf(volume).includes(metadata.labels?.[HOSTNAME_LABEL] ?? metadata.name));

@@ -156,7 +156,7 @@ fn check_node(node: &Value, requests: &BTreeMap<String, &str>, state: &ClusterSt
     problems
 }
 
-/// Returns the time since a node renewed its Lease, by the servers' clocks. It is negative if the node's clock is ahead.
+/// Returns the time since a node renewed its Lease, by the servers' clocks. Negative if the node's clock is ahead.
 fn lease_age_ms(node: &str, state: &ClusterState) -> Option<i64> {
     let renew_time = time(&state.get("leases", LEASE_NAMESPACE, node)?["spec"]["renewTime"])?;
     let offset_ms = state.servers.iter().filter_map(|server| server.clock_offset_ms).max().unwrap_or_default();

@@ -122,7 +122,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if let Some(pod_state) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
         return pod_state;
     }
-    // The node's message ends with the remedy. The event outlives the problem, so it only counts while a container waits.
+    // The node's message ends with the remedy. The event outlives the problem, so running pods ignore it.
     let is_waiting = statuses.into_iter().flatten().all(|status| status["state"]["running"].is_null());
     let warning = state.last_warning(pod).filter(|text| is_waiting && text.contains("the volume's files are missing"));
     if let Some((cause, remedy)) = warning.and_then(|warning| warning.rsplit_once("; ")) {

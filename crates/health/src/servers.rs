@@ -70,7 +70,8 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
         _ if !problem.is_empty() => {
             add(
                 problem,
-                "check that its machine is reachable and runs the kybern-server service, and see `journalctl -u kybern-server` there",
+                "check that its machine is reachable and runs the kybern-server service, \
+                 and see `journalctl -u kybern-server` there",
             );
         }
         _ if entry.role == MemberRole::Learner => {

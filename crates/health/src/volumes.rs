@@ -98,7 +98,7 @@ fn explain_binding(claim: &Value, volume: Option<&Value>, state: &ClusterState) 
     let (name, is_lost) = (text(&claim["spec"]["volumeName"]), claim["status"]["phase"] == "Lost");
     let cause = if is_lost { "has lost its volume".to_owned() } else { format!("waits for the volume {name}") };
     if volume.is_none() && !state.unchecked.contains("persistentvolumes") {
-        let remedy = "restore the PersistentVolume with `kybern snapshot extract`; its files may still exist";
+        let remedy = "restore it with `kybern snapshot extract`, or create it; its files may still exist";
         return Some((cause, remedy.into()));
     }
     let (reference, metadata) = (&volume.unwrap_or_default()["spec"]["claimRef"], &claim["metadata"]);
@@ -110,7 +110,8 @@ fn explain_binding(claim: &Value, volume: Option<&Value>, state: &ClusterState) 
         ));
     }
     let warning = state.last_warning(claim).map(|warning| format!(": {}", truncate_message(warning)));
-    (is_lost || warning.is_some()).then(|| (cause + &warning.unwrap_or_default(), "see `kubectl get pv`".into()))
+    (is_lost || warning.is_some())
+        .then(|| (format!("{cause}{}", warning.unwrap_or_default()), "see `kubectl get pv`".into()))
 }
 
 fn explain_provisioning(claim: &Value, state: &ClusterState) -> Option<(String, String)> {

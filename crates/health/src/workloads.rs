@@ -88,9 +88,11 @@ fn current_refusals(state: &ClusterState) -> BTreeMap<&str, &Value> {
 }
 
 fn explain_refusal(kind: &str, workload: &Value, event: Option<&Value>) -> Option<(String, String)> {
+    let progressing = condition(workload, "Progressing").unwrap_or_default();
     let (action, report) = match (kind, true_condition(workload, "ReplicaFailure")) {
         (_, Some(failure)) if failure["reason"] == "FailedDelete" => ("delete pods", failure),
         (_, Some(failure)) => ("create pods", failure),
+        _ if progressing["reason"] == "ReplicaSetCreateError" => ("create ReplicaSets", progressing),
         ("CronJob", _) => {
             // A Job that started late has the time for which it was scheduled, so success counts too.
             let status = &workload["status"];

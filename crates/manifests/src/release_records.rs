@@ -33,7 +33,8 @@ pub(super) fn policy_objects(release: &ObjectId) -> Vec<ManifestObject> {
         return Vec::new();
     }
     let name = format!("{release}.{namespace}.helm.kybern.io");
-    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE", "DELETE"], "resources": ["secrets"]});
+    let operations = ["CREATE", "UPDATE", "DELETE"];
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": operations, "resources": ["secrets"]});
     let is_administrator =
         format!("authorizer.group('').resource('secrets').namespace('{SYSTEM_NAMESPACE}').check('create').allowed()");
     // A namespace that is being deleted has to become empty.

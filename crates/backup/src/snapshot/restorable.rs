@@ -39,13 +39,18 @@ pub fn protect_data(object: &mut Value) -> Vec<String> {
             changes.push(format!("left out the annotation {key}, which erases that volume"));
         }
     }
-    if is_kind(object, "apps/v1", "StatefulSet")
-        && let Some(policy) = tree::at_mut(object, "spec.persistentVolumeClaimRetentionPolicy.whenScaled")
-        && *policy == "Delete"
-    {
+    if is_kind(object, "apps/v1", "StatefulSet") {
+        let policy = tree::at_mut(object, "spec.persistentVolumeClaimRetentionPolicy.whenScaled");
         // The set may have more replicas by now.
-        *policy = "Retain".into();
-        changes.push("changed whenScaled from Delete to Retain".to_owned());
+        if let Some(policy) = policy.filter(|policy| **policy == "Delete") {
+            *policy = "Retain".into();
+            changes.push("changed whenScaled from Delete to Retain".to_owned());
+        }
+        tree::for_each(object, "spec.volumeClaimTemplates", |claim| {
+            if claim.get_mut("metadata").and_then(|metadata| tree::remove(metadata, "ownerReferences")).is_some() {
+                changes.push("left out the owners in a claim template".to_owned());
+            }
+        });
     }
     let subject = format!("{} {}", tree::text(object, "kind"), tree::text(object, "metadata.name"));
     changes.iter().map(|change| format!("{subject}: {change}")).collect()
@@ -91,7 +96,9 @@ mod tests {
         let job_labels = json!({"controller-uid": "stale", "batch.kubernetes.io/controller-uid": "stale"});
         let job = json!({"selector": {"matchLabels": job_labels}, "template": {"metadata": {"labels": job_labels}}});
         let volume = json!({"claimRef": {"uid": "stale"}, "persistentVolumeReclaimPolicy": "Delete"});
-        let set = json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+        let claims = json!([{"metadata": {"ownerReferences": owners}}]);
+        let set =
+            json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}, "volumeClaimTemplates": claims});
         let token = json!({
             "metadata": {"annotations": {"kubernetes.io/service-account.uid": "stale"}},
             "type": "kubernetes.io/service-account-token", "data": {"token": "stale"},
@@ -101,7 +108,7 @@ mod tests {
             ("v1", "PersistentVolumeClaim", json!({"metadata": {"ownerReferences": owners}}), 1),
             ("v1", "Node", json!({"metadata": {"annotations": {"reclaim.kybern.io/stale": "delete"}}}), 1),
             ("v1", "Secret", token, 0),
-            ("apps/v1", "StatefulSet", json!({"spec": set}), 1),
+            ("apps/v1", "StatefulSet", json!({"spec": set}), 2),
             ("batch/v1", "Job", json!({"metadata": {"labels": job_labels}, "spec": job}), 0),
         ] {
             object["apiVersion"] = api_version.into();

@@ -59,7 +59,8 @@ test('a problem is about each of its pods', () => {
 
 test('a deletion names the volumes that it erases', () => {
   const claims = ['a', 'kept', 'hidden'].map((name) => (
-    { metadata: { namespace: 'shop', name, uid: name, ownerReferences: [{ uid: `${name}-set` }] }, spec: { volumeName: name } }
+    { metadata: { namespace: 'shop', name, uid: name, ownerReferences: [{ uid: `${name}-set` }] },
+      spec: { volumeName: name } }
   ));
   const volumes = [['a', 'Delete'], ['kept', 'Retain']].map(([name, persistentVolumeReclaimPolicy]) => (
     { metadata: { name }, spec: { persistentVolumeReclaimPolicy, local: { path: '/data' } } }

@@ -95,7 +95,7 @@ fn print_objects(file: &Path, object: Option<&str>, namespace: &str, secret: Opt
 /// Tells the user how the printed objects differ from the stored ones.
 pub(super) fn report_protective_changes(changes: &[String]) {
     if !changes.is_empty() {
-        eprintln!("these changes were made, so that applying the output cannot delete data:");
+        eprintln!("the output was changed to keep controllers from deleting restored objects and files:");
     }
     for change in changes {
         eprintln!("  {}", strip_control_characters(change));
