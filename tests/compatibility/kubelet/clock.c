@@ -21,7 +21,8 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 static struct vdso {
   Elf64_Ehdr header;
   Elf64_Phdr segments[2];
-  Elf64_Dyn dynamic[4];
+  Elf64_Dyn dynamic[5];
+  Elf64_Verdef version;
   Elf64_Sym symbols[2];
   Elf64_Word hash[5];
   char names[32];
@@ -29,8 +30,10 @@ static struct vdso {
     .header = {.e_phoff = offsetof(struct vdso, segments), .e_phnum = 2},
     .segments = {{.p_type = PT_LOAD}, {.p_type = PT_DYNAMIC, .p_offset = offsetof(struct vdso, dynamic)}},
     .dynamic = {{DT_SYMTAB, {offsetof(struct vdso, symbols)}},
+                {DT_VERDEF, {offsetof(struct vdso, version)}},
                 {DT_HASH, {offsetof(struct vdso, hash)}},
                 {DT_STRTAB, {offsetof(struct vdso, names)}}},
+    .version = {.vd_flags = VER_FLG_BASE},
     .symbols = {{0}, {.st_info = ELF64_ST_INFO(STB_GLOBAL, STT_FUNC), .st_shndx = 1}},
     .hash = {1, 2, 1},
 #ifdef __aarch64__

@@ -12,8 +12,8 @@ import time
 import urllib.error
 
 from .lab import NODE, within
+from .pods import IMAGE
 
-IMAGE = "kybern.local/web:1"
 # Runs until a scenario creates the file /host/exit, and keeps a copy of /v and the token where the scenario sees it.
 SCRIPT = """trap 'exit 0' TERM
 until rm /host/exit 2>/dev/null; do cp -L /v/* /var/run/secrets/*/*/token /host 2>/dev/null; sleep 2; done; exit 3"""
