@@ -125,7 +125,7 @@ impl ServerCertVerifier for CustomVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let key = parse_any_version(cert)?.public_key().raw;
+        let key = parse_any_version(cert)?.tbs_certificate.subject_pki.raw;
         verify_tls13_signature_with_raw_key(message, &key.into(), dss, &self.algorithms)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
