@@ -8,13 +8,12 @@ use crate::cgroup::{self, CgroupDriver, Cgroups};
 use crate::checkpoint::CheckpointStore;
 use crate::error::{Error, Result};
 use crate::events::{EventRecorder, InvolvedObject};
-use crate::ingress::IngressRunner;
 use crate::node::allocatable::NodeAllocatable;
 use crate::node::capacity::Capacity;
 use crate::node::housekeeping::Housekeeper;
 use crate::node::pressure::Pressure;
 use crate::node::shutdown::ShutdownManager;
-use crate::node::status::NodeStatusUpdater;
+use crate::node::status::{NodeStatusUpdater, wait_for_recreation};
 use crate::node::{events, lease};
 use crate::peer_mirror::Peers;
 use crate::plugins::{PluginHandler, PluginManager};
@@ -37,7 +36,6 @@ use kybern_client::transport::{Resource, Transport};
 use kybern_client::write::Writer;
 use kybern_node_images::archive_dir::ArchiveDirectory;
 use kybern_node_images::pull::ImagePuller;
-use kybern_node_network::dns::Upstream;
 use kybern_node_network::{NetworkConfig, NodeNetwork, ProxyHealth, node_address};
 use kybern_wire::cri::{StatusResponse, VersionResponse};
 use std::collections::HashMap;
@@ -149,7 +147,8 @@ impl Agent {
         self.watch_node(&node, &node_object, tasks);
         components.csi.report_to_api(&node_object.nodes);
         self.start_plugin_manager(&components, plugin_handlers, node.managers.commands.clone(), tasks);
-        self.serve_ingress(&components, &node, tasks);
+        self.serve_dns(&node.informers, network.dns_addresses(), node.capacity.memory, tasks);
+        self.serve_ingress(&components, &node.informers, node.capacity.memory, tasks);
         self.serve_images(&engine, &mut components, &node_object.nodes, &runtime_events, tasks);
         tasks.spawn_once("container-runtime", engine.supervise(runtime_events, cancel.clone()));
         let context = self.pod_context(components, &node, node_object, cancel);
@@ -180,7 +179,6 @@ impl Agent {
             cluster_cidr: self.networks.pod_cidrs,
             service_cidr: self.networks.service_cidrs,
             dns: self.config.cluster_dns.clone(),
-            domain: self.config.cluster_domain.clone(),
             backend: self.networks.backend,
             data_dir: paths.pod_addresses(),
             wireguard_dir: paths.data_dir().join("cni/wireguard"),
@@ -189,7 +187,6 @@ impl Agent {
             program,
             external_runtime: self.config.runtime_endpoint.is_some(),
             options: self.config.addons.network.clone(),
-            upstream: self.config.upstream_dns.as_deref().map(Upstream::from_addresses),
             check: components.net_check.clone(),
             proxy_health: ProxyHealth::new(
                 self.config.proxy_healthz_address,
@@ -353,23 +350,6 @@ impl Agent {
         tasks.spawn_once("plugin-manager", PluginManager::new(paths, handlers, commands).run(tasks.cancel.clone()));
     }
 
-    /// Starts the Ingress proxy if this node is configured to run one.
-    fn serve_ingress(&self, components: &Components, node: &NodeState, tasks: &AgentTasks) {
-        let Some(config) = self.config.ingress else { return };
-        let runner = IngressRunner {
-            node: self.config.name.clone(),
-            config,
-            node_tls: components.node_tls.clone(),
-            known_servers_file: self.config.paths().data_dir().join("servers-ingress"),
-            api: components.api.clone(),
-            informers: node.informers.clone(),
-            writer: node.writer.clone(),
-            clock: self.clock.clone(),
-            metrics: self.ingress_metrics.clone(),
-        };
-        tasks.spawn("ingress", runner, IngressRunner::run);
-    }
-
     /// Shares image content with other nodes, and imports the archives in the image directory.
     fn serve_images(
         &self,
@@ -477,15 +457,26 @@ pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime, configured: Option
 }
 
 /// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the
-/// registration.
+/// registration. If someone recreates the Node, starts over, because the lease and the mirror pods refer to its UID.
 async fn register_node_and_report_status(
     status_updater: NodeStatusUpdater,
     (writer, name, nodes, clock): (Writer, String, Arc<Informer>, Arc<dyn Clock>),
     uid_sender: watch::Sender<Option<String>>,
     cancel: CancellationToken,
 ) {
-    let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await else { return };
-    uid_sender.send_replace(Some(uid.clone()));
-    let node_count = move || nodes.store().len();
-    tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, node_count, clock, cancel));
+    while let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await {
+        uid_sender.send_replace(Some(uid.clone()));
+        let node_count = || nodes.store().len();
+        let renewals = lease::run(writer.clone(), name.clone(), uid.clone(), node_count, clock.clone(), cancel.clone());
+        let recreation = async {
+            // The informer may still show the Node's predecessor.
+            tokio::time::sleep(crate::node::status::UPDATE_INTERVAL).await;
+            wait_for_recreation(&nodes, &name, &uid).await;
+        };
+        tokio::select! {
+            () = status_updater.clone().run(nodes.clone(), cancel.clone()) => return,
+            () = renewals => return,
+            () = recreation => tracing::info!("the Node was recreated; registering again"),
+        }
+    }
 }
