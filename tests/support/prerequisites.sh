@@ -78,12 +78,24 @@ provide_python() {
 # Unpacks packages of Debian 12 into the cache, once, and prints the directory with their programs: NAME PACKAGE...
 debian_programs() { program_in usr/bin debian_files bookworm "$@"; }
 
+provide_bind() {
+  provide_package bind9-dnsutils dig -v
+  if [ ! -x /usr/sbin/named ]; then
+    provide_package bind9 false
+    # The package would start a DNS server at the next boot.
+    systemctl disable named >/dev/null 2>&1 || true
+  fi
+  # AppArmor keeps the program at its usual path away from the tests' files.
+  [ ! -x /usr/sbin/named ] || install -D /usr/sbin/named "$KYBERN_CACHE/bin/named"
+}
+
 # Provides the programs that the crates' tests find on the PATH.
 provide_test_programs() {
   local directory program
   provide_node
   provide_package busybox-static sh -c '/bin/busybox true && ! ldd /bin/busybox'
   provide_package e2fsprogs command -v mkfs.ext4
+  provide_bind
   if directory=$(debian_programs pebble pebble); then
     for program in "$directory"/*; do link_program "$program"; done
   else
