@@ -41,6 +41,7 @@ mod network;
 mod network_modes;
 mod network_policies;
 mod node;
+mod node_daemons;
 mod objects;
 mod old_client;
 mod old_data;

@@ -1,0 +1,84 @@
+//! Tests that a node's Ingress proxy and DNS server are confined, and do not depend on the agent's process.
+
+use kybern_e2e::{Namespace, Site, ensure, eventually, node_netns, require_env, run_kybern};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+/// Waits until a node has `count` processes whose arguments start with `arguments`, and returns their IDs.
+fn wait_for_processes(netns: &str, arguments: &str, count: usize) -> Vec<String> {
+    let inode = |path: &str| fs::metadata(path).map(|file| file.ino()).ok();
+    let matches = |pid: &String| {
+        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        command.split_once('\0').is_some_and(|(_, rest)| rest.replace('\0', " ").starts_with(arguments))
+            && inode(&format!("/proc/{pid}/ns/net")) == inode(netns)
+    };
+    eventually(&format!("{count} processes run `{arguments}`"), || {
+        let all = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let pids = Vec::from_iter(all.filter(matches));
+        ensure(pids.len() == count, || format!("{pids:?}")).map(|()| pids)
+    })
+}
+
+fn assert_confined(pid: &str) {
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).expect("the process");
+    let status = read("status");
+    for line in ["Uid:\t6552", "Gid:\t6552", "CapPrm:\t0000000000000000", "NoNewPrivs:\t1"] {
+        assert!(status.contains(line), "{status}");
+    }
+    assert!(read("cgroup").contains("/node-1/kybern-"), "{}", read("cgroup"));
+    let entries = fs::read_dir(format!("/proc/{pid}/root")).expect("the root directory").flatten();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.file_name()));
+    names.sort();
+    assert_eq!(names, ["agent.sock", "etc"]);
+}
+
+/// Installs a copy of an agent's program, as `kybern upgrade` would. Only root can read it.
+fn install_copy(agent: &str) {
+    let environment = fs::read_to_string(format!("/proc/{agent}/environ")).expect("the agent");
+    let program = environment.split('\0').find_map(|entry| entry.strip_prefix("KYBERN_PROGRAM=")).expect("its path");
+    let copy = format!("{program}.copy");
+    fs::copy(format!("/proc/{agent}/exe"), &copy).expect("a copy");
+    fs::set_permissions(&copy, std::os::unix::fs::PermissionsExt::from_mode(0o700)).expect("its mode");
+    fs::rename(copy, program).expect("the installation");
+}
+
+/// `KYBERN_STOP_SECONDS` sets how long the agent is stopped.
+#[test]
+fn sites_and_dns_are_served_while_the_agent_is_killed_stopped_and_upgraded() {
+    let Some([_, cluster]) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
+    let stop_seconds = std::env::var("KYBERN_STOP_SECONDS").map_or(1, |text| text.parse().expect("a number"));
+    let (ns, netns) = (Namespace::new("daemons"), node_netns(&cluster, "node-1"));
+    let site = Site::create(&ns, "node-1");
+    let dev = |verb: &str| run_kybern(&["dev", verb, "node-1", "--name", &cluster]).expect("kybern dev");
+    let wait_for_proxy_metrics = || {
+        eventually("the agent has the proxy's metrics", || {
+            let metrics = kybern_e2e::run(&["get", "--raw", "/api/v1/nodes/node-1/proxy/metrics"], None)?;
+            ensure(metrics.contains(&format!("requests_total{{ingress=\"{}/site", ns.name())), String::new)
+        })
+    };
+    let first = wait_for_processes(&netns, "node-daemon", 2);
+    first.iter().for_each(|pid| assert_confined(pid));
+    site.under_traffic(|| {
+        dev("kill");
+        wait_for_proxy_metrics();
+        assert_eq!(wait_for_processes(&netns, "node-daemon", 2), first, "the new agent keeps the processes");
+        install_copy(&wait_for_processes(&netns, "agent", 1)[0]);
+        dev("stop");
+        std::thread::sleep(Duration::from_secs(stop_seconds));
+        dev("start");
+        wait_for_proxy_metrics();
+        eventually("the DNS server is replaced", || {
+            ensure(!first.contains(&wait_for_processes(&netns, "node-daemon dns", 1)[0]), String::new)
+        });
+        // The old proxy still has the WebSocket.
+        wait_for_processes(&netns, "node-daemon ingress", 2);
+    });
+    let second = wait_for_processes(&netns, "node-daemon", 2);
+    assert!(second.iter().all(|pid| !first.contains(pid)), "{first:?} {second:?}");
+
+    assert!(std::process::Command::new("kill").arg("-KILL").args(&second).status().expect("kill").success());
+    site.wait_until_served();
+    ns.run(&["delete", "ingress", "site"]);
+    wait_for_processes(&netns, "node-daemon ingress", 0);
+}
