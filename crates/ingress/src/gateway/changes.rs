@@ -5,10 +5,10 @@
 
 use super::route_index::RouteKey;
 use kybern_client::store::{Delta, Item, NamespacedName, Store};
+use kybern_gateway::dependencies::{Dependency, dependencies, differences};
 use kybern_gateway::objects::{KINDS, Parsed, affects_routing};
 use kybern_gateway::spec;
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
 
 /// The objects at one time.
 pub(super) struct Snapshot {
@@ -23,8 +23,7 @@ pub(super) type ChangedRoutes<'a> = BTreeMap<RouteKey, Option<&'a Item>>;
 impl Snapshot {
     /// Returns either the routes or the objects of all other kinds.
     pub(super) fn items(&self, wants_routes: bool) -> impl Iterator<Item = &Item> {
-        let stores =
-            KINDS.iter().zip(&self.stores).filter(move |(kind, _)| kind.name.ends_with("Route") == wants_routes);
+        let stores = KINDS.iter().zip(&self.stores).filter(move |(kind, _)| kind.is_route() == wants_routes);
         stores.flat_map(|(_, store)| store.iter())
     }
 
@@ -62,7 +61,7 @@ impl Snapshot {
         if !services.is_empty() || !namespaces.is_empty() {
             for item in self.items(true) {
                 let namespace = &item.object.metadata.namespace;
-                if namespaces.contains(namespace) || route(item).is_some_and(|route| refers_to(route, services)) {
+                if namespaces.contains(namespace) || refers_to(item, services) {
                     changed.insert(RouteKey::of(item)?, Some(item));
                     quotas.extend(has_regex(item).then_some(namespace));
                 }
@@ -84,43 +83,12 @@ fn route(item: &Item) -> Option<&Parsed<spec::Route>> {
 }
 
 fn has_regex(item: &Item) -> bool {
-    let matches = route(item).into_iter().flat_map(|route| &route.spec.rules).flat_map(|rule| &rule.matches);
-    matches
-        .flat_map(|own| own.headers.iter().chain(&own.query_params).chain([&own.path]))
-        .any(spec::ValueMatch::is_regex)
+    route(item).is_some_and(|route| route.spec.regexes().next().is_some())
 }
 
-fn refers_to(route: &Parsed<spec::Route>, services: &HashSet<NamespacedName>) -> bool {
-    route.spec.rules.iter().any(|rule| {
-        let filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters));
-        let mirrors = filters.filter_map(|filter| filter.request_mirror.as_ref()).map(|mirror| &mirror.backend_ref);
-        rule.backend_refs.iter().map(|backend| &backend.target).chain(mirrors).any(|service| {
-            let namespace = service.namespace.as_ref().unwrap_or(&route.header.name.namespace);
-            services.contains(&NamespacedName::new(namespace.clone(), service.name.clone()))
-        })
-    })
-}
-
-/// Returns the old and the new version of each object that differs. An unchanged one costs a comparison of pointers.
-fn differences<'o, 'n>(old: &'o Store, new: &'n Store) -> Vec<(Option<&'o Item>, Option<&'n Item>)> {
-    let (mut old, mut new, mut pairs) = (old.iter().peekable(), new.iter().peekable(), Vec::new());
-    let identity = |item: &Item| {
-        (
-            item.object.revision,
-            Arc::as_ptr(&item.object.metadata),
-            item.extract.as_ref().map(|extract| Arc::as_ptr(extract).addr()),
-        )
-    };
-    while let (Some(&a), Some(&b)) = (old.peek(), new.peek()) {
-        if identity(a) == identity(b) {
-            _ = (old.next(), new.next());
-            continue;
-        }
-        let order = NamespacedName::of(&a.object).cmp(&NamespacedName::of(&b.object));
-        pairs.push((old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge())));
-    }
-    pairs.extend(old.map(|item| (Some(item), None)).chain(new.map(|item| (None, Some(item)))));
-    pairs
+fn refers_to(item: &Item, services: &HashSet<NamespacedName>) -> bool {
+    let is_changed = |own: &Dependency| matches!(own, Dependency::Service(name) if services.contains(name));
+    !services.is_empty() && dependencies(item).iter().any(is_changed)
 }
 
 #[cfg(test)]

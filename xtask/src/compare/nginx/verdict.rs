@@ -26,10 +26,7 @@ pub(super) fn classify(site: &Site, request: &Request, nginx: &Facts, kybern: &F
         {
             "ambiguous path"
         }
-        (_, status)
-            if request.query.contains('"')
-                && (status == "400" || differs_only_in(&["got-line", "got-forwarded", "location"])) =>
-        {
+        _ if request.query.contains('"') && differs_only_in(&["got-line", "got-forwarded", "location"]) => {
             "quotation mark in the query"
         }
         ("400", _) if request.path.to_lowercase().contains("%zz") => "malformed escape",
