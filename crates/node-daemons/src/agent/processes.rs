@@ -66,7 +66,7 @@ pub(super) async fn start(kind: Kind, dir: &Path, identity: &str) -> io::Result<
     let exit = tokio::spawn(async move {
         tokio::select! {
             _ = child.wait() => {}
-            Ok(()) = gave_up => _ = child.start_kill(),
+            Ok(()) = gave_up => drop(child.start_kill()),
         }
         if let Ok(status) = child.wait().await
             && !status.success()
