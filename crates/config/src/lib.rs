@@ -324,7 +324,7 @@ impl AgentConfig {
         let server = server_url(args.server, needs_server)?;
         let labels = parse_pairs("node-label", "key=value", &lists::split_at_commas(&args.node_label))?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
-        let is_address_detected = args.node_ip.is_none();
+        let is_address_detected = args.node_ip.as_deref().is_none_or(addresses::requests_detection);
         let (cluster_cidr, service_cidr) = cluster_ranges(args.cluster_cidr, args.service_cidr)?;
         let (address, secondary_address) = own_addresses(args.node_ip, cluster_cidr.families().primary)?;
         let disable = args.disable;
@@ -424,7 +424,8 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
 /// Fails unless the text is `FIRST-LAST`, with at least one port.
 pub fn parse_node_ports(text: &str) -> Result<(u16, u16)> {
     let range = text.split_once('-').and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()));
-    let range = range.filter(|(first, last)| 0 < *first && first <= last);
+    // Kubernetes accepts a range that begins with 0, which is not a usable port.
+    let range = range.map(|(first, last)| (first.max(1), last)).filter(|(first, last)| first <= last);
     range.with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))
 }
 

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed write is retried while the cluster starts.
@@ -108,8 +109,9 @@ impl LeaderTasks {
                 async move {
                     cancel.run_until_cancelled(tasks.bootstrap()).await;
                     bootstrapped.cancel();
-                    cancel.run_until_cancelled(tasks.ensure_built_in_crds(term)).await;
-                    cancel.run_until_cancelled(tasks.withdraw_disabled_components(term)).await;
+                    let (crds, withdrawal) =
+                        (tasks.ensure_built_in_crds(term), tasks.withdraw_disabled_components(term));
+                    cancel.run_until_cancelled(futures::future::join(crds, withdrawal)).await;
                 }
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
@@ -179,6 +181,7 @@ impl LeaderTasks {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
             delays: kybern_acme::Delays::default(),
+            cloudflare_api: kybern_acme::CLOUDFLARE_API.into(),
         };
         kybern_acme::run(config, cancel).await;
     }
@@ -223,15 +226,22 @@ impl LeaderTasks {
 
     async fn bootstrap(&self) {
         // Retry until the API server has created the namespaces that the default objects go into.
+        let mut next_warning = Instant::now() + BOOTSTRAP_TIMEOUT;
         while let Err(e) = self.create_default_objects().await {
-            tracing::debug!("cannot create all default objects yet: {e:#}");
+            if Instant::now() < next_warning {
+                tracing::debug!("cannot create all default objects yet: {e:#}");
+            } else {
+                tracing::warn!("cannot create the default roles and objects: {e:#}; retrying");
+                next_warning = Instant::now() + BOOTSTRAP_TIMEOUT;
+            }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn ensure_built_in_crds(&self, term: u64) {
         let writer = Writer::new(Arc::new(self.api.loopback_transport()), built_in_crds::FIELD_MANAGER, term);
-        built_in_crds::ensure_all(&writer, &self.disabled_components).await;
+        let kinds = self.api.custom_kinds();
+        built_in_crds::maintain(&writer, &self.disabled_components, kinds, built_in_crds::RESTORE_DELAY).await;
     }
 
     async fn withdraw_disabled_components(&self, term: u64) {
@@ -240,7 +250,7 @@ impl LeaderTasks {
     }
 
     async fn create_default_objects(&self) -> anyhow::Result<()> {
-        let (api, hasher) = (self.api.loopback_transport(), TokenHasher::new(&self.cert_manager.keys()));
+        let (api, hasher) = (self.api.bootstrap_transport(), TokenHasher::new(&self.cert_manager.keys()));
         level::initialize(&api).await?;
         let (tokens, defaults) = tokio::join!(
             join_tokens::store_configured(&api, &hasher, &self.tokens),

@@ -13,6 +13,8 @@ mod key_encryption;
 mod leader_tasks;
 mod live_settings;
 pub mod members;
+pub mod node_daemon;
+mod node_role;
 mod overview;
 #[cfg(test)]
 mod own_routes_test;

@@ -316,15 +316,19 @@ impl Server {
     ) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let startup_task = {
-            let (config, api, manager) = (self.config.clone(), self.transport.clone(), self.cert_manager.clone());
+            let (config, api, manager) =
+                (self.config.clone(), self.api.bootstrap_transport(), self.cert_manager.clone());
             let clock = self.snapshot_source.clock;
             supervise::spawn("startup", &stop, move |stop| {
                 let (config, api, manager) = (config.clone(), api.clone(), manager.clone());
                 async move {
-                    stop.run_until_cancelled(startup::finish(&config, &*api, &manager, clock, agent_needs_join)).await;
+                    stop.run_until_cancelled(startup::finish(&config, &api, &manager, clock, agent_needs_join)).await;
                 }
             })
         };
+        let (api, name) = (self.transport.clone(), self.config.name.clone());
+        let node_role_task =
+            supervise::spawn("node-role", &stop, move |stop| super::node_role::run(api.clone(), name.clone(), stop));
         let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
@@ -357,7 +361,7 @@ impl Server {
         stop.cancel();
         for task in started_tasks
             .into_iter()
-            .chain([key_receiver_task, snapshot_task, startup_task])
+            .chain([key_receiver_task, node_role_task, snapshot_task, startup_task])
             .chain(key_encryption_task)
             .chain(audit_webhook_task)
         {

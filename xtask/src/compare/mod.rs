@@ -8,6 +8,7 @@ mod client;
 mod controllers;
 mod fragments;
 mod generator;
+mod nginx;
 mod responses;
 mod rules;
 mod sequences;
@@ -34,11 +35,14 @@ pub(crate) struct CompareArgs {
     #[arg(default_value = "")]
     filter: String,
     /// Path of kube-apiserver
-    #[arg(long, value_name = "PATH", required_unless_present_any = ["controllers"])]
+    #[arg(long, value_name = "PATH", required_unless_present_any = ["controllers", "nginx"])]
     kube_apiserver: Option<PathBuf>,
     /// Path of etcd [default: the one beside kube-apiserver, or else the one in PATH]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
+    /// Compare the Ingress proxy with this nginx instead; needs root and kubectl
+    #[arg(long, value_name = "PATH")]
+    nginx: Option<PathBuf>,
     /// Kybern program to compare [default: a new build]
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
@@ -88,6 +92,9 @@ struct Comparison {
 
 /// Runs the selected cases and prints the differences.
 pub(crate) fn run(args: CompareArgs) -> Result<()> {
+    if let Some(nginx) = &args.nginx {
+        return nginx::run(nginx, args.program, &args.filter, args.seed);
+    }
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let programs = args.kube_apiserver.clone().map(|kube_apiserver| {
             let beside = Some(kube_apiserver.with_file_name("etcd")).filter(|path| path.is_file());

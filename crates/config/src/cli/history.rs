@@ -17,6 +17,9 @@ pub struct HistoryArgs {
     /// Print the object as it was at this revision, instead of its changes
     #[arg(long)]
     pub revision: Option<u64>,
+    /// With --revision, also print the fields that can delete data if the object is applied again
+    #[arg(long, requires = "revision")]
+    pub exact: bool,
     /// Output format [default: text; for --revision: yaml]
     #[arg(long, short = 'o')]
     pub output: Option<OutputFormat>,
@@ -30,7 +33,7 @@ pub struct HistoryArgs {
     #[arg(long, value_name = "FILE", default_value_os_t = Path::new(defaults::DATA_DIR).join(defaults::AUDIT_LOG_PATH))]
     pub audit_log: PathBuf,
     /// Kubeconfig of a user who may read the object
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 

@@ -54,12 +54,16 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         location: SnapshotLocationArgs,
     },
-    /// Print one object of a snapshot as YAML
+    /// Print an object or a namespace of a snapshot as YAML, for kubectl apply
     Extract {
         /// Snapshot file
         file: PathBuf,
         /// The object, KIND/NAME, for example deployment/web or widgets.example.org/w
-        object: String,
+        #[arg(required_unless_present = "all")]
+        object: Option<String>,
+        /// Print the namespace with its objects and volumes
+        #[arg(long, conflicts_with = "object")]
+        all: bool,
         /// Namespace of the object
         #[arg(long, short = 'n', default_value = "default")]
         namespace: String,
@@ -73,7 +77,7 @@ pub enum SnapshotCommand {
     /// Print the cluster's recovery key, which decrypts its scheduled snapshots. Store it outside the cluster
     Key {
         /// Kubeconfig of an administrator
-        #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+        #[command(flatten)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
 }
@@ -100,7 +104,7 @@ pub struct SnapshotSaveArgs {
     #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 
@@ -124,7 +128,7 @@ pub struct SnapshotDiffArgs {
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator
-    #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
+    #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,
 }
 

@@ -5,7 +5,7 @@ use super::serving::{Owner, find_owner, frees_address};
 use super::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use kybern_api::certificates::EXPIRED_NODES_GROUP;
 use kybern_api::net::ClusterCidrs;
 use kybern_client::store::Delta;
@@ -22,7 +22,11 @@ const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "csr-approving-controller",
-        watches: vec![Watch::primary::<CertificateSigningRequest>(), Watch::mapped::<Node>(requests_after_node_change)],
+        watches: vec![
+            Watch::primary::<CertificateSigningRequest>(),
+            Watch::mapped::<Node>(requests_after_node_change),
+            Watch::read_only::<Service>(),
+        ],
         writes: vec![
             Access::subresource::<CertificateSigningRequest>("approval", &["update", "patch"]),
             Access {
@@ -88,6 +92,13 @@ fn plan(
     Ok(plan)
 }
 
+/// Returns true if a Node exists, unless `kybern import` has created it and no agent has reported for it yet.
+fn is_claimed(view: &View, name: &str) -> Result<bool, Error> {
+    let Some(item) = view.get::<Node>("", name) else { return Ok(false) };
+    let node: Node = decode(item)?;
+    Ok(node.status.and_then(|status| status.node_info).is_none_or(|info| info.boot_id != "imported"))
+}
+
 fn review_request(
     view: &View,
     spec: &CertificateSigningRequestSpec,
@@ -113,7 +124,7 @@ fn review_request(
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
             // If this were approved, the holder of a join token could wait for any node to become NotReady, take over
             // the node's identity, and read its pods' Secrets.
-            (false, true) if view.get::<Node>("", node).is_some() => {
+            (false, true) if is_claimed(view, node)? => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \
                      delete the Node, or approve this request if the new machine replaces the node"
