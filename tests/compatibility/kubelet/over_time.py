@@ -113,7 +113,8 @@ def crash_at_start(s):
     within(LIMIT, lambda: s.container().get("restartCount", 0) >= 2)
     ready = [status for status in s.cluster.statuses[s.name] if condition({"status": status}) == "True"]
     # The kubelet sees such a container running by chance.
-    return {"ready at most starts": len(ready) >= 2}
+    assert s.lab.kubelet or not ready, "the pod was ready"
+    return s.status()["phase"]
 
 
 @scenario()
@@ -143,6 +144,21 @@ def sandbox_killed_never(s):
     yield s.start(restartPolicy="Never")
     s.kill_sandbox()
     return s.ends()
+
+
+@scenario()
+def sandbox_killed_on_failure(s):
+    yield s.start(restartPolicy="OnFailure")
+    s.kill_sandbox()
+    return s.restarts()
+
+
+@scenario()
+def unhealthy_on_failure(s):
+    probe = {"exec": {"command": ["sh", "-c", "! rm /host/sick"]}, "failureThreshold": 1, "timeoutSeconds": 9}
+    yield s.start(container={"livenessProbe": probe}, restartPolicy="OnFailure")
+    (s.host / "sick").touch()
+    return s.restarts()
 
 
 @scenario()
@@ -255,7 +271,7 @@ def node_recovers(s):
     yield
     assert s.node_becomes(lambda node: condition(node) == "Unknown"), "the cut went unnoticed"
     yield
-    return s.node_becomes(lambda node: condition(node) == "True")
+    return within(60, lambda: condition(s.get(f"nodes/{NODE}")) == "True")
 
 
 @scenario("jump")

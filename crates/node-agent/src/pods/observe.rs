@@ -85,6 +85,8 @@ pub struct ObservedContainer {
     pub finished_at: Option<Timestamp>,
     /// The exit code.
     pub exit_code: i32,
+    /// True if the agent has stopped it while its pod should keep running. The exit code 0 then does not mean success.
+    pub was_interrupted: bool,
     /// The runtime's reason for the exit, for example `OOMKilled`.
     pub reason: String,
     /// The runtime's message.
@@ -252,6 +254,7 @@ fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedC
         started_at: timestamp_from_nanos(status.started_at),
         finished_at: timestamp_from_nanos(status.finished_at),
         exit_code: status.exit_code,
+        was_interrupted: false,
         reason: status.reason,
         message: status.message,
         image: status.image.map(|i| i.image).unwrap_or_default(),

@@ -531,6 +531,12 @@ impl PodWorker {
             flags.unhealthy.retain(|id, _| running_ids.contains(id));
             flags.failed_removals.retain(|id, _| observed.contains(id));
         }
+        for c in &mut observed.containers {
+            let was_interrupted =
+                self.last_observed.containers.iter().any(|last| last.id == c.id && last.was_interrupted);
+            c.was_interrupted =
+                !self.state.is_terminating() && (was_interrupted || self.stop_grace_periods.contains_key(&c.id));
+        }
         self.stop_grace_periods.retain(|id, _| running_ids.contains(id));
         for c in observed.containers.iter_mut().filter(|c| c.state == RuntimeState::Exited) {
             // The message is read only once, because the file is removed with the pod.

@@ -41,11 +41,27 @@
   now: 2026-01-01T00:10:00Z
   expect: [start a attempt 8 step 1]
 
-- name: a lost sandbox is stopped and replaced
+- name: the containers of a lost sandbox are stopped gracefully
   pod: *one
   observed:
     sandbox: {id: s0, ready: false}
     containers: [{id: a0, name: a, sandbox: s0, state: running}]
+  now: 2026-01-01T00:00:00Z
+  expect: [stop a0 within 30]
+
+- name: an interrupted container has not succeeded
+  pod: {metadata: {name: p}, spec: {restartPolicy: OnFailure, containers: [{name: a}]}}
+  observed:
+    sandbox: {id: s0, ready: false}
+    containers: [{id: a0, name: a, sandbox: s0, state: exited, was_interrupted: true}]
+  now: 2026-01-01T00:00:00Z
+  expect: [stop sandbox s0, create sandbox 1]
+
+- name: a lost sandbox is stopped and replaced
+  pod: *one
+  observed:
+    sandbox: {id: s0, ready: false}
+    containers: [{id: a0, name: a, sandbox: s0, state: exited}]
   now: 2026-01-01T00:00:00Z
   expect: [stop sandbox s0, create sandbox 1]
 

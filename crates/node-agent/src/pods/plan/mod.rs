@@ -198,8 +198,11 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
             resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut plan);
         }
         (None, Some(dead_sandbox)) => {
-            plan.actions.push(Action::StopSandbox(dead_sandbox.id.clone()));
-            plan.actions.push(Action::CreateSandbox(dead_sandbox.attempt + 1));
+            // Stopping the sandbox would kill its containers without their hooks and their grace period.
+            if !plan_container_stops(input, spec, "", &mut plan) {
+                plan.actions.push(Action::StopSandbox(dead_sandbox.id.clone()));
+                plan.actions.push(Action::CreateSandbox(dead_sandbox.attempt + 1));
+            }
         }
         (None, None) => plan.actions.push(Action::CreateSandbox(0)),
     }
@@ -225,6 +228,11 @@ pub(super) fn should_restart(
     instance: &ObservedContainer,
     code: i32,
 ) -> bool {
+    let code = if instance.was_interrupted && code == 0 && container_type == ContainerType::Main {
+        UNKNOWN_EXIT_CODE
+    } else {
+        code
+    };
     matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(container)
         || spec::is_restartable(pod, container, container_type, code)
         || container_type != ContainerType::Ephemeral && restart_all::was_killed_for_restart(pod, observed, instance)
