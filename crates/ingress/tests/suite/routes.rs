@@ -145,8 +145,8 @@ fn regular_expressions_are_limited_for_each_namespace_and_compiled_once() {
     assert!(regex(&old, "a.test", last).is_some() && regex(&old, "a.test", last + 1).is_none());
     assert_eq!(regex(&new, "a.test", last), regex(&old, "a.test", last));
     assert!(regex(&new, "b.test", last).is_some(), "each namespace has its own quota");
-    let slow = regex_table(&["a"], &["/(?:.*a){100}z".to_owned()], &new);
-    assert!(matches!(find(&slow, "a.test", &"/aa".repeat(30_000)), RouteMatch::PathTooLong));
+    let slow = regex_table(&["a"], &["/(?:.*a){30}z".to_owned()], &new);
+    assert!(matches!(find(&slow, "a.test", &"/aa".repeat(200_000)), RouteMatch::PathTooLong));
 }
 
 #[test]
