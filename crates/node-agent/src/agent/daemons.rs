@@ -29,10 +29,10 @@ impl Agent {
             self.supervisor(Kind::Dns, memory),
             DnsInformers::start(informers),
             addresses,
-            self.config.upstream_dns.clone(),
+            (self.config.cluster_domain.clone(), self.config.upstream_dns.clone()),
         );
-        tasks.spawn("dns", state, |(supervisor, informers, addresses, upstream), cancel| async move {
-            cancel.run_until_cancelled(supervise_dns(supervisor, informers, addresses, upstream)).await;
+        tasks.spawn("dns", state, |(supervisor, informers, addresses, settings), cancel| async move {
+            cancel.run_until_cancelled(supervise_dns(supervisor, informers, addresses, settings)).await;
         });
     }
 
@@ -72,7 +72,6 @@ impl Agent {
             daemons_dir: paths.daemons(),
             rollback_marker: paths.device_plugins().join(ROLLBACK_MARKER),
             cluster_dns: self.config.cluster_dns.first().copied(),
-            cluster_domain: self.config.cluster_domain.clone(),
             limit_resources: Arc::new(move |pid| {
                 if let Err(error) = cgroups.ensure(&cgroup, &limits).and(cgroups.add_process(&cgroup, pid)) {
                     tracing::warn!(daemon = kind.name(), %error, "cannot limit the resources of a node daemon");
@@ -87,15 +86,14 @@ async fn supervise_dns(
     supervisor: Supervisor,
     informers: DnsInformers,
     mut addresses: watch::Receiver<Vec<IpAddr>>,
-    upstream: Option<Vec<IpAddr>>,
+    (domain, upstream): (String, Option<Vec<IpAddr>>),
 ) {
     // A running server is left alone until its addresses are known.
     if addresses.wait_for(|addresses| !addresses.is_empty()).await.is_err() {
         return;
     }
     let settings = |addresses: &[IpAddr]| {
-        let domain = supervisor.cluster_domain.clone();
-        Some(Settings::Dns { addresses: addresses.to_vec(), domain, upstream: upstream.clone() })
+        Some(Settings::Dns { addresses: addresses.to_vec(), domain: domain.clone(), upstream: upstream.clone() })
     };
     let (sender, wanted) = watch::channel(settings(&addresses.borrow()));
     let access = Access::Dns(informers, addresses.clone());

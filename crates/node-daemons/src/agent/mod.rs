@@ -48,8 +48,6 @@ pub struct Supervisor {
     pub rollback_marker: PathBuf,
     /// The cluster's DNS address, through which the proxy resolves names.
     pub cluster_dns: Option<IpAddr>,
-    /// The cluster's domain.
-    pub cluster_domain: String,
     /// Moves a process into the daemon's cgroup.
     pub limit_resources: Arc<dyn Fn(i32) + Send + Sync>,
     /// Is told which process has the current metrics.

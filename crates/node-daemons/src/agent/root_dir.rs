@@ -56,8 +56,7 @@ impl Files {
             replace(&etc.join("hosts"), &hosts)?;
         }
         if let Some(own) = self.read_if_changed("/etc/resolv.conf") {
-            let text =
-                proxy_resolv_conf(&String::from_utf8_lossy(&own), supervisor.cluster_dns, &supervisor.cluster_domain);
+            let text = proxy_resolv_conf(&String::from_utf8_lossy(&own), supervisor.cluster_dns);
             replace(&etc.join("resolv.conf"), text.as_bytes())?;
         }
         Ok(())
@@ -79,13 +78,12 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-/// Puts the cluster's DNS ahead of the machine's servers, which are asked if it has no upstream. `svc.DOMAIN` is not
-/// searched, because a namespace named `com` could then answer for hosts on the internet.
-fn proxy_resolv_conf(machine: &str, cluster_dns: Option<IpAddr>, domain: &str) -> String {
+/// Puts the cluster's DNS ahead of the machine's servers, which are asked if it has no upstream.
+fn proxy_resolv_conf(machine: &str, cluster_dns: Option<IpAddr>) -> String {
     let server = cluster_dns.map(|address| format!("nameserver {address}\n")).unwrap_or_default();
-    let searched = machine.lines().rev().find_map(|line| line.strip_prefix("search").or(line.strip_prefix("domain")));
-    let servers = Vec::from_iter(machine.lines().filter(|line| line.starts_with("nameserver")));
-    format!("search {domain}{}\n{server}{}\n", searched.unwrap_or_default(), servers.join("\n"))
+    let kept =
+        machine.lines().filter(|line| ["nameserver", "search", "domain"].iter().any(|key| line.starts_with(key)));
+    format!("{server}{}\n", Vec::from_iter(kept).join("\n"))
 }
 
 #[cfg(test)]
@@ -96,8 +94,8 @@ mod tests {
     fn the_proxy_always_asks_the_cluster_first() {
         let machine = "nameserver 127.0.0.53\noptions rotate\nsearch lan\n";
         assert_eq!(
-            proxy_resolv_conf(machine, Some([10, 43, 0, 10].into()), "cluster.local"),
-            "search cluster.local lan\nnameserver 10.43.0.10\nnameserver 127.0.0.53\n"
+            proxy_resolv_conf(machine, Some([10, 43, 0, 10].into())),
+            "nameserver 10.43.0.10\nnameserver 127.0.0.53\nsearch lan\n"
         );
     }
 }
