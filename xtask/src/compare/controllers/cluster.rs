@@ -8,15 +8,17 @@ use crate::compare::client::Client;
 use anyhow::{Result, ensure};
 use kybern_cases::{Request, Response, Server};
 use kybern_json::Value;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(super) struct Cluster<'a> {
     server: LocalServer,
     pub(super) catalog: &'a Catalog,
     idle_clients: RefCell<Vec<Client>>,
+    /// The moving average of the response times.
+    pub(super) latency: Cell<Duration>,
     /// By the scenario's ID, which is also its namespace, and the prefix of its cluster-scoped objects.
     pub(super) observations: RefCell<HashMap<String, Rc<RefCell<Observation>>>>,
 }
@@ -51,6 +53,25 @@ impl Observation {
         self.of_kind("Pod").filter(|pod| is_ready(&pod.object) && !is_terminating(&pod.object)).count()
     }
 
+    /// Returns true if an object seems to wait for a controller, the scheduler or a node.
+    pub(super) fn has_pending_work(&self) -> bool {
+        self.objects.values().any(|Observed { object, .. }| {
+            let status = &object["status"];
+            match text(&object["kind"]) {
+                "Pod" => {
+                    let is_unschedulable = object["spec"]["nodeName"].is_null() && status["conditions"].is_array();
+                    status["phase"] == "Pending" && !is_unschedulable
+                }
+                "Job" => status["ready"].is_null(),
+                "ResourceQuota" => status["hard"].is_null(),
+                "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" | "PodDisruptionBudget" => {
+                    status["observedGeneration"] != object["metadata"]["generation"]
+                }
+                _ => false,
+            }
+        })
+    }
+
     /// Returns the object whose summary starts with the kind and the name in `words`, and contains the other words. Of
     /// several, all clusters select the same one, or one that is indistinguishable from it.
     pub(super) fn find(&self, words: &[&str]) -> Option<&Value> {
@@ -65,13 +86,21 @@ impl Observation {
 
 impl<'a> Cluster<'a> {
     pub(super) fn new(server: LocalServer, catalog: &'a Catalog) -> Self {
-        Self { server, catalog, idle_clients: RefCell::default(), observations: RefCell::default() }
+        Self {
+            server,
+            catalog,
+            idle_clients: RefCell::default(),
+            latency: Cell::default(),
+            observations: RefCell::default(),
+        }
     }
 
     pub(super) async fn send(&self, request: Request) -> Response {
         let idle_client = self.idle_clients.borrow_mut().pop();
         let mut client = idle_client.unwrap_or_else(|| Client::new(self.server.api.clone()));
+        let start_time = Instant::now();
         let response = Box::pin(client.send(request)).await;
+        self.latency.set((self.latency.get() * 7 + start_time.elapsed()) / 8);
         self.idle_clients.borrow_mut().push(client);
         response
     }

@@ -212,8 +212,9 @@ impl<'a> Runner<'a> {
 async fn compare(kybern: &Session<'_>, kubernetes: &Session<'_>, title: &str) -> (Change, Option<String>) {
     wait_until(|| {
         let quiet_time = kybern.quiet_time().min(kubernetes.quiet_time());
-        quiet_time > PATIENCE
-            || quiet_time > SETTLE_TIME && kybern.change(title).lines == kubernetes.change(title).lines
+        let has_settled = || quiet_time > PATIENCE / 2 || !kybern.observation.borrow().has_pending_work();
+        let agree = || kybern.change(title).lines == kubernetes.change(title).lines;
+        quiet_time > PATIENCE || quiet_time > SETTLE_TIME && has_settled() && agree()
     })
     .await;
     let expected = kubernetes.change(title);

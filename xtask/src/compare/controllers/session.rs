@@ -76,8 +76,9 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Returns the time since the last change, less the time that a busy cluster needs for a few more writes.
     pub(super) fn quiet_time(&self) -> Duration {
-        self.observation.borrow().changed_at.elapsed()
+        self.observation.borrow().changed_at.elapsed().saturating_sub(self.cluster.latency.get() * 5)
     }
 
     pub(super) fn begin_change(&self) {
