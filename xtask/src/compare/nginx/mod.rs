@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-const CLUSTER_NAME: &str = "proxy-nginx";
+const CLUSTER_NAME: &str = "proxycmp";
 /// The host of the last Ingress. Once it is served, all are.
 const LAST_HOST: &str = "last.test";
 
