@@ -30,15 +30,17 @@ struct Route {
     pattern: Pattern,
     shared_prefix: Option<Vec<u8>>,
     protection: Protection,
+    /// True if a later route with access rules takes precedence, because nginx would not have this route.
+    is_tentative: bool,
     target: Option<Arc<Target>>,
 }
 
 /// Tells which of a namespace's paths on the host refuse some clients.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Protection {
-    None,
-    ThisPath,
-    OtherPaths,
+#[derive(Debug, Clone, Copy)]
+struct Protection {
+    own: bool,
+    /// True if another path has different rules.
+    others: bool,
 }
 
 /// Routes are tried in this order.
@@ -83,8 +85,8 @@ impl HostRoutes {
         owner: Option<&SmolStr>,
         path: &[u8],
     ) -> Result<Option<RouteMatch<'_>>, ErrorResponse> {
-        let mut budget = SearchBudget::default();
-        for Route { namespace, pattern, shared_prefix, protection, target } in &self.routes {
+        let (mut budget, mut tentative) = (SearchBudget::default(), None);
+        for Route { namespace, pattern, shared_prefix, protection, is_tentative, target } in &self.routes {
             let is_allowed = match shared_prefix {
                 Some(prefix) => is_below(path, prefix),
                 None => owner.is_none_or(|owner| owner == namespace),
@@ -96,20 +98,22 @@ impl HostRoutes {
             let mut is_match = budget.matches(namespace, pattern, path).await?;
             // In nginx and many backends, `$` also matches before a final line feed, and `.` matches none. Neither
             // reading may lead past an access rule.
-            match (regex.map(|_| protection), is_match, path) {
-                (Some(Protection::ThisPath), false, [line @ .., b'\n']) => {
-                    is_match = budget.matches(namespace, pattern, line).await?
+            if regex.is_some() && path.contains(&b'\n') {
+                if let (true, false, [line @ .., b'\n']) = (protection.own, is_match, path) {
+                    is_match = budget.matches(namespace, pattern, line).await?;
                 }
-                (Some(Protection::OtherPaths), true, _) if path.contains(&b'\n') => {
+                if is_match && protection.others {
                     return Ok(Some(RouteMatch::Ambiguous));
                 }
-                _ => {}
             }
-            if is_match {
-                return Ok(Some(target.as_ref().map_or(RouteMatch::NoService, |own| RouteMatch::Target(own, regex))));
+            let found = || target.as_ref().map_or(RouteMatch::NoService, |own| RouteMatch::Target(own, regex));
+            match (is_match, is_tentative) {
+                (true, true) => tentative = tentative.or(Some(found())),
+                (true, false) => return Ok(tentative.filter(|_| !protection.own).or(Some(found()))),
+                (false, _) => {}
             }
         }
-        Ok(None)
+        Ok(tentative.filter(|_| self.default_target.as_ref().is_none_or(|own| !own.settings.restricts_clients())))
     }
 
     /// An undecrypted connection reaches all paths of its Service, so it must pass the access rules of all of them.
@@ -164,26 +168,23 @@ impl HostBuilder<'_, '_> {
     fn routes(&mut self, host: &Arc<str>, rules: &[HostRule<'_>]) -> HostRoutes {
         let (mut result, mut routes, mut main_paths) = (HostRoutes::default(), Vec::new(), HashMap::new());
         let (canaries, mains): (Vec<_>, Vec<_>) = rules.iter().partition(|rule| rule.ingress.settings.canary.enabled);
-        let protected = mains.iter().filter(|rule| rule.ingress.settings.restricts_clients());
-        let protected: HashSet<&SmolStr> = protected.map(|rule| &rule.ingress.namespace).collect();
+        let access_rules = access_rules_by_namespace(&mains);
         for rule in mains {
             let (ingress, is_owner) = (rule.ingress, rule.shared_prefix.is_none());
             if is_owner {
                 result.default_target = result.default_target.take().or_else(|| self.default_target(ingress));
                 result.redirects_www |= ingress.settings.redirects.from_to_www;
             }
-            let protection = match ingress.settings.restricts_clients() {
-                true => Protection::ThisPath,
-                false if protected.contains(&ingress.namespace) => Protection::OtherPaths,
-                false => Protection::None,
-            };
-            let route = |pattern, target| {
+            let own = ingress.settings.restricts_clients();
+            let others = access_rules.get(&ingress.namespace).is_some_and(|common| !own || common.is_none());
+            let (protection, has_regexes) = (Protection { own, others }, self.regex_hosts.contains(ingress, host));
+            let route = |order: Precedence<'_>, pattern, target| {
+                let is_tentative = order.is_without_slash && has_regexes && others;
                 let shared_prefix = rule.shared_prefix.map(normalize_prefix);
-                Route { namespace: ingress.namespace.clone(), pattern, shared_prefix, protection, target }
+                Route { namespace: ingress.namespace.clone(), pattern, shared_prefix, protection, is_tentative, target }
             };
             for &path in &rule.paths {
-                let (precedence, patterns) =
-                    (self.precedence(ingress, host, path), self.patterns(ingress, host, path, protection));
+                let (precedence, patterns) = (self.precedence(ingress, host, path), self.patterns(ingress, host, path));
                 let has_regex = patterns.iter().any(|(_, pattern)| matches!(pattern, Pattern::Regex(_)));
                 let mut new_target = || {
                     let service = path.backend.as_ref()?;
@@ -193,15 +194,18 @@ impl HostBuilder<'_, '_> {
                 if is_owner && ingress.settings.ssl_passthrough && result.passthrough.is_none() {
                     result.passthrough.clone_from(&target);
                 }
-                routes.extend(patterns.into_iter().map(|(order, pattern)| (order, route(pattern, target.clone()))));
+                routes.extend(
+                    patterns.into_iter().map(|(order, pattern)| (order, route(order, pattern, target.clone()))),
+                );
                 main_paths.extend(target.map(|target| ((&ingress.namespace, &path.path), (ingress, target))));
                 // The path may be meant as a regular expression, so its requests must not pass to a shorter path.
                 // They cannot be forwarded either, because some may belong to a path with stricter rules.
-                if let Some(start) =
-                    literal_start(&path.path).filter(|_| !has_regex && protection == Protection::ThisPath)
-                {
+                if let Some(start) = literal_start(&path.path).filter(|_| !has_regex && protection.own) {
                     let target = new_target().map(|own| Arc::new(Target { failure: Some(NOT_APPLICABLE), ..own }));
-                    routes.push((precedence, route(Pattern::LooseStart(normalize(start).into_owned()), target)));
+                    routes.push((
+                        precedence,
+                        route(precedence, Pattern::LooseStart(normalize(start).into_owned()), target),
+                    ));
                 }
             }
         }
@@ -237,13 +241,7 @@ impl HostBuilder<'_, '_> {
 
     /// Returns the patterns of a path. An expression that is invalid or over the quota has none, and the Ingress
     /// controller reports it.
-    fn patterns<'p>(
-        &self,
-        ingress: &Ingress,
-        host: &str,
-        path: &'p Path,
-        protection: Protection,
-    ) -> Vec<(Precedence<'p>, Pattern)> {
+    fn patterns<'p>(&self, ingress: &Ingress, host: &str, path: &'p Path) -> Vec<(Precedence<'p>, Pattern)> {
         let (text, prefix) = (normalize(&path.path).into_owned(), normalize_prefix(&path.path));
         let (precedence, mut patterns) = (self.precedence(ingress, host, path), Vec::new());
         let (is_regex, is_exact) = (self.regex_hosts.is_regex(ingress, host, path), path.path_type == PathType::Exact);
@@ -262,9 +260,7 @@ impl HostBuilder<'_, '_> {
             _ => Pattern::Start(text),
         };
         patterns.push((precedence, pattern));
-        // Among expressions, nginx would give this request to a shorter path, which may be protected.
-        let may_bypass = protection == Protection::OtherPaths && self.regex_hosts.contains(ingress, host);
-        if has_slash && !is_exact && !prefix.is_empty() && !may_bypass {
+        if has_slash && !is_exact && !prefix.is_empty() {
             let (length, expression) = (Reverse(prefix.len()), Reverse(""));
             patterns.push((
                 Precedence { length, expression, is_without_slash: true, ..precedence },
@@ -298,6 +294,17 @@ impl HostBuilder<'_, '_> {
             sampler: Sampler::default(),
         }
     }
+}
+
+/// For each namespace with protected paths, returns the settings whose access rules all of them have, if there are any.
+fn access_rules_by_namespace<'a>(rules: &[&HostRule<'a>]) -> HashMap<&'a SmolStr, Option<&'a Settings>> {
+    let mut by_namespace = HashMap::new();
+    for ingress in rules.iter().map(|rule| rule.ingress).filter(|ingress| ingress.settings.restricts_clients()) {
+        let own = &*ingress.settings;
+        let common = by_namespace.entry(&ingress.namespace).or_insert(Some(own));
+        *common = common.filter(|first| first.access == own.access && first.denies_all == own.denies_all);
+    }
+    by_namespace
 }
 
 fn labelled(target: Target, owner: &Ingress, service: &ServiceRef, host: &Arc<str>, path: &str) -> Target {
