@@ -16,6 +16,12 @@ echo 'server: https://127.0.0.1:1' >/etc/kybern/config.yaml
 echo '[invalid' >/etc/kybern/containerd.d/invalid.toml
 remember_machine
 
+say "a missing kernel module is named before anything is created"
+install -D /bin/false "$scratch/failing/modprobe"
+mount -t tmpfs tmpfs /proc/sys/net
+PATH=$scratch/failing:$PATH prints 'sudo modprobe br_netfilter' fails create labl --servers 1 --nodes 1
+umount /proc/sys/net
+
 say "a user with a strict shell creates a cluster beside an installed agent's settings"
 (
   umask 077
@@ -28,6 +34,8 @@ prints server-1 as_user server list
 prints 'with sudo' fails as_user dev list
 KUBECONFIG='' prints server-1 "$KYBERN" server list --context kybern-labl
 prints /kybern/labl/daemon cat "/proc/$(cat /run/kybern/labl/node-1/containerd.pid)/cgroup"
+limit=$(prlimit --nofile --noheadings --output SOFT --pid "$(pgrep --full 'dev daemon --name labl')")
+[ "$limit" -gt 1024 ] || die "the daemon has the caller's limit on open files"
 
 say "pods run a pushed image, and the same image under its imported name"
 eventually prints 'host: "localhost:5001"' announcement
