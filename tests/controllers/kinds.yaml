@@ -24,6 +24,7 @@ ignored:
   - uid
   - resourceVersion
   - PodScheduled:True
+  - NodeNotReady
   - kubernetes.io/pvc-protection
   - kubernetes.io/pv-protection
 

@@ -32,7 +32,7 @@ cases:
       - *lease
       - &node {require-current: nodes n1}
       - groups:
-          - - {patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False", reason: NodeNotReady}]}}}
+          - - {patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False"}]}}}
             - event: "Warning NodeNotReady: Node is not ready"
       - patch: nodes n1
         with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:55Z"}]}}

@@ -50,6 +50,8 @@
     - set Deployment web: {image: v2}
     - delete ResourceQuota quota
 - name: a rejected ReplicaSet is reported
+  differs: Kybern also sets the condition Available
+  slow: true
   steps:
     - create ResourceQuota quota: {spec.hard: {count/replicasets.apps: "0"}}
     - create Deployment web

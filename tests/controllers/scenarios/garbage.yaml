@@ -87,6 +87,7 @@
     - create Secret password: {owners: [$owner Widget db], deny: DELETE}
     - create Secret marker: {owners: [$owner CustomResourceDefinition widgets]}
     - delete CustomResourceDefinition widgets
+    - await deleted Secret marker
     - create Deployment delay: {replicas: 1, spec.minReadySeconds: 2}
     - await Deployment delay NewReplicaSetAvailable
     - set Secret password: {deny: null}

@@ -17,7 +17,7 @@
     - set Secret a: {finalizers: null}
 - name: other objects stay until the pods have gone
   steps:
-    - create Pod a: {state: stuck}
+    - create Pod a: {state: stuck, spec.terminationGracePeriodSeconds: 3600}
     - create Secret b
     - delete Namespace $id
 - name: the default objects are restored

@@ -33,7 +33,6 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) ->
         let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
         if let Some(ready) = conditions.iter_mut().find(|c| c.type_ == "Ready") {
             ready.status = "False".into();
-            ready.reason = Some("NodeNotReady".into());
             ready.last_transition_time = Some(context.time());
         }
         let involved_object = reference::<Pod>(&item.object);
