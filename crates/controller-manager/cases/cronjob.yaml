@@ -41,8 +41,8 @@ cases:
     want:
       - patch: cronjobs.batch shop tick /status
         with: {status: {active: null}}
-      - {create: jobs.batch shop}
       - {event: "Normal MissingJob: Active job went missing: gone"}
+      - {create: jobs.batch shop}
       - {requeue: 300.1}
   - name: a created job is listed as active and not created again
     key: shop/tick
@@ -166,7 +166,8 @@ cases:
       - {apiVersion: batch/v1, kind: Job, metadata: {name: d, namespace: shop, uid: d, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {startTime: "2029-12-02T00:00:00Z", conditions: [{type: Complete, status: "True"}]}}
       - {apiVersion: batch/v1, kind: Job, metadata: {name: f, namespace: shop, uid: f, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {conditions: [{type: Failed, status: "True"}]}}
     want:
-      - {delete: jobs.batch shop b, uid: b}
-      - {delete: jobs.batch shop a, uid: a}
-      - {delete: jobs.batch shop f, uid: f}
+      - batch:
+          - {delete: jobs.batch shop b, uid: b}
+          - {delete: jobs.batch shop a, uid: a}
+          - {delete: jobs.batch shop f, uid: f}
       - {requeue: 290.1}

@@ -271,7 +271,7 @@ cases:
   - name: revisions beyond the history limit are deleted unless a pod uses them
     key: shop/log
     with: {DaemonSet log: {spec: {revisionHistoryLimit: 0}}}
-    want: [{delete: controllerrevisions.apps shop log-old}]
+    want: [{batch: [{delete: controllerrevisions.apps shop log-old}]}]
   - name: a selector that matches everything is reported
     key: shop/log
     with: {DaemonSet log: {spec: {selector: {matchLabels: null}}}}

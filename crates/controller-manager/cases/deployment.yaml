@@ -120,7 +120,8 @@ cases:
       - patch: deployments.apps shop web /status
         with: {status: {conditions: [{type: Available}, {type: Progressing, status: Unknown, reason: DeploymentPaused}]}}
       # Three ReplicaSets are one more than the history limit allows.
-      - delete: replicasets.apps shop web-old
+      - batch:
+          - delete: replicasets.apps shop web-old
   - name: Recreate first scales the old ReplicaSet to zero
     key: shop/web
     with:
@@ -148,7 +149,7 @@ cases:
         metadata: {name: web-older, namespace: shop, uid: older, generation: 1, creationTimestamp: "2029-11-01T00:00:00Z", labels: {app: web}, annotations: {deployment.kubernetes.io/revision: "0"}, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: web, uid: d, controller: true}]}
         spec: {replicas: 0, selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: c, image: "web:0"}]}}}
         status: {replicas: 0, observedGeneration: 1}
-    want: [{delete: replicasets.apps shop web-older, uid: older}]
+    want: [{batch: [{delete: replicasets.apps shop web-older, uid: older}]}]
   - name: an unrelated ReplicaSet with the same name counts as a collision
     key: other/api
     objects:

@@ -223,7 +223,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
-      - batch: [{delete: pods shop b, uid: b}]
+      - groups: [[{delete: pods shop b, uid: b}]]
   - name: the job is Failed once all pods are counted and terminated
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 0}, status: {terminating: 1, uncountedTerminatedPods: {failed: [a, b]}, conditions: [{type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}]}}}
@@ -242,7 +242,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, reason: BackoffLimitExceeded}], uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-      - batch: [{delete: pods shop a}]
+      - groups: [[{delete: pods shop a}]]
   - name: a terminating pod counts as failed, and its replacement backs off
     key: shop/work
     with: {Job work: {status: {active: 1}}}
@@ -283,7 +283,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 2, conditions: [{type: FailureTarget, reason: DeadlineExceeded, message: Job was active longer than specified deadline}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
-      - batch: [{delete: pods shop a}, {delete: pods shop b}]
+      - groups: [[{delete: pods shop a}], [{delete: pods shop b}]]
   - name: a suspended job deletes its pods without counting them
     key: shop/work
     with: {Job work: {spec: {suspend: true}, status: {active: 2, ready: 1}}}
@@ -294,8 +294,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, ready: 0, terminating: 2, startTime: null, conditions: [{type: Suspended, status: "True", reason: JobSuspended, message: Job suspended}]}}
       - event: "Normal Suspended: Job suspended"
-      - batch: [{patch: pods shop a}, {patch: pods shop b}]
-      - batch: [{delete: pods shop a}, {delete: pods shop b}]
+      - groups: [[{patch: pods shop a}, {delete: pods shop a}], [{patch: pods shop b}, {delete: pods shop b}]]
   - name: a job created suspended has no start time
     key: shop/work
     with: {Job work: {spec: {suspend: true}, status: {startTime: null}}}
@@ -345,8 +344,9 @@ cases:
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: 1, terminating: 1}}
-      - batch: [{patch: pods shop b, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-      - batch: [{delete: pods shop b}]
+      - groups:
+          - - {patch: pods shop b, with: {metadata: {finalizers: [], resourceVersion: "11"}}}
+            - {delete: pods shop b}
   - name: a job that another controller manages is left alone
     key: shop/work
     with: {Job work: {spec: {managedBy: example.com/mine}, status: null}}
@@ -366,15 +366,17 @@ cases:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - require-alive: jobs.batch shop work j
-      - patch: pods shop a
-        with: {metadata: {ownerReferences: [{uid: j, controller: true}], finalizers: [batch.kubernetes.io/job-tracking], resourceVersion: "11"}}
+      - batch:
+          - patch: pods shop a
+            with: {metadata: {ownerReferences: [{uid: j, controller: true}], finalizers: [batch.kubernetes.io/job-tracking], resourceVersion: "11"}}
   - name: a pod that no longer matches is released
     key: shop/work
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: else}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
-      - patch: pods shop a
-        with: {metadata: {ownerReferences: [], finalizers: [], resourceVersion: "11"}}
+      - batch:
+          - patch: pods shop a
+            with: {metadata: {ownerReferences: [], finalizers: [], resourceVersion: "11"}}
   - name: a pod's finalizer is removed once the server confirms that its job is gone
     key: pod shop/a
     objects:
@@ -411,7 +413,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, reason: PodFailurePolicy, message: "Container c for pod shop/a failed with exit code 42 matching FailJob rule at index 0"}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
-      - batch: [{delete: pods shop b}]
+      - groups: [[{delete: pods shop b}]]
   - name: a matching pod condition fails the job
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onPodConditions: [{type: DisruptionTarget}]}]}}, status: {active: 1}}}
@@ -494,8 +496,7 @@ cases:
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: 2, terminating: 2}}
-      - batch: [{patch: pods shop z}, {patch: pods shop b}]
-      - batch: [{delete: pods shop z}, {delete: pods shop b}]
+      - groups: [[{patch: pods shop z}, {delete: pods shop z}], [{patch: pods shop b}, {delete: pods shop b}]]
   - name: reducing completions drops the higher completed indexes
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2}, status: {active: 1, succeeded: 4, completedIndexes: "0,1,3,4"}}}
@@ -597,7 +598,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, succeeded: 1, completedIndexes: "0", conditions: [{type: SuccessCriteriaMet, reason: SuccessPolicy, message: Matched rules at index 1}]}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
-      - batch: [{delete: pods shop b}]
+      - groups: [[{delete: pods shop b}]]
   - name: a pod that was orphaned by the deletion of its job loses its finalizer
     key: pod shop/a
     with: {Job work: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [orphan]}}}

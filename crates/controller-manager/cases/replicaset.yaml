@@ -91,11 +91,13 @@ cases:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
       - {kind: Pod, metadata: {name: stray, namespace: shop, uid: b, resourceVersion: "12", labels: {app: else}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {}}
     want:
-      - patch: pods shop stray
-        with: {metadata: {ownerReferences: [], resourceVersion: "12"}}
+      - batch:
+          - patch: pods shop stray
+            with: {metadata: {ownerReferences: [], resourceVersion: "12"}}
       - require-alive: replicasets.apps shop web rs
-      - patch: pods shop orphan
-        with: {metadata: {ownerReferences: [{uid: rs, controller: true}], resourceVersion: "11"}}
+      - batch:
+          - patch: pods shop orphan
+            with: {metadata: {ownerReferences: [{uid: rs, controller: true}], resourceVersion: "11"}}
   - name: scaling down deletes unscheduled pods first, then unready ones, then the newest
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 4, fullyLabeledReplicas: 4, readyReplicas: 2, availableReplicas: 2}}}
@@ -160,7 +162,8 @@ cases:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
     want:
       - require-alive: replicasets.apps shop web rs
-      - patch: pods shop orphan
+      - batch:
+          - patch: pods shop orphan
   - name: a pod in another namespace does not count, whatever owner it names
     key: shop/web
     objects:

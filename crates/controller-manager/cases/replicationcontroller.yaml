@@ -28,11 +28,13 @@ cases:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
       - {kind: Pod, metadata: {name: stray, namespace: shop, uid: b, resourceVersion: "12", labels: {app: else}, ownerReferences: [{apiVersion: v1, kind: ReplicationController, name: web, uid: rc, controller: true}]}, spec: {}}
     want:
-      - patch: pods shop stray
-        with: {metadata: {ownerReferences: [], resourceVersion: "12"}}
+      - batch:
+          - patch: pods shop stray
+            with: {metadata: {ownerReferences: [], resourceVersion: "12"}}
       - require-alive: replicationcontrollers shop web rc
-      - patch: pods shop orphan
-        with: {metadata: {ownerReferences: [{kind: ReplicationController, uid: rc, controller: true}], resourceVersion: "11"}}
+      - batch:
+          - patch: pods shop orphan
+            with: {metadata: {ownerReferences: [{kind: ReplicationController, uid: rc, controller: true}], resourceVersion: "11"}}
   - name: a rejected pod creation sets a condition
     key: shop/web
     failure: "exceeded quota"

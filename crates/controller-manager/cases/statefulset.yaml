@@ -269,14 +269,13 @@ cases:
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data, labels: {tier: db}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}}}
     want:
       - patch: statefulsets.apps shop web /status
-      - batch:
-          - create: persistentvolumeclaims shop
-            object:
-              metadata: {name: data-web-0, labels: {app: web, tier: db}}
-              spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
-      - batch:
-          - create: pods shop
-            object: {metadata: {name: web-0}, spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: data-web-0}}]}}
+      - groups:
+          - - create: persistentvolumeclaims shop
+              object:
+                metadata: {name: data-web-0, labels: {app: web, tier: db}}
+                spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+            - create: pods shop
+              object: {metadata: {name: web-0}, spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: data-web-0}}]}}
   - name: an existing claim is reused
     key: shop/web
     without: [Pod web-2]
@@ -307,8 +306,9 @@ cases:
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     want:
       - patch: statefulsets.apps shop web /status
-      - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-0, ownerReferences: [{kind: StatefulSet, uid: s, controller: true, blockOwnerDeletion: true}]}}}]
-      - batch: [{create: pods shop}]
+      - groups:
+          - - {create: persistentvolumeclaims shop, object: {metadata: {name: data-web-0, ownerReferences: [{kind: StatefulSet, uid: s, controller: true, blockOwnerDeletion: true}]}}}
+            - {create: pods shop}
   - name: a changed retention policy updates the claims' owners
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -364,12 +364,13 @@ cases:
       - {kind: Pod, metadata: {name: other, namespace: shop, uid: g, labels: {app: web}}, spec: {}}
     want:
       - require-alive: statefulsets.apps shop web s
-      - patch: pods shop web-2
-        with: {metadata: {ownerReferences: [{kind: StatefulSet, uid: s, controller: true}]}}
+      - batch:
+          - patch: pods shop web-2
+            with: {metadata: {ownerReferences: [{kind: StatefulSet, uid: s, controller: true}]}}
   - name: revisions beyond the history limit are deleted unless they are current or in use
     key: shop/web
     with: {StatefulSet web: {spec: {revisionHistoryLimit: 0}}}
-    want: [{delete: controllerrevisions.apps shop web-old}]
+    want: [{batch: [{delete: controllerrevisions.apps shop web-old}]}]
   - name: a revision that a pod uses is kept
     key: shop/web
     with:
@@ -385,39 +386,38 @@ cases:
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2147483647, ordinals: {start: 2147483647}, updateStrategy: {rollingUpdate: {partition: 2147483647, maxUnavailable: 100%}}}}}
     want: [{batch: [{create: pods shop, object: {metadata: {name: web-2147483647}}}]}]
-  - name: without maxUnavailable, unready pods are updated one at a time
+  - name: without rollingUpdate, unready pods are updated one at a time
     key: shop/web
     with:
-      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: null}}, status: {currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
       Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{delete: pods shop web-2}]
-  - name: without maxUnavailable, an unready pod with a lower ordinal keeps its turn
+  - name: without rollingUpdate, no ready pod is replaced while another is unready
     key: shop/web
     with:
-      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: null}}, status: {currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
     want:
       - patch: statefulsets.apps shop web /status
-      - batch: [{delete: pods shop web-1}]
-  - name: without maxUnavailable, an update waits for an unready pod with a higher ordinal
+  - name: without rollingUpdate, an update waits for an unready pod with a higher ordinal
     key: shop/web
     with:
-      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: null}}, status: {currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
       Pod web-2: {status: {conditions: []}}
     want:
       - patch: statefulsets.apps shop web /status
-  - name: without maxUnavailable, an update waits for a missing pod with a higher ordinal
+  - name: without rollingUpdate, an update waits for a missing pod with a higher ordinal
     key: shop/web
     without: [Pod web-2]
     with:
-      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: null}}, status: {currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
     want:
@@ -448,5 +448,6 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-1}}}]
-      - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-2}}}]
-      - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
+      - groups:
+          - - {create: persistentvolumeclaims shop, object: {metadata: {name: data-web-2}}}
+            - {create: pods shop, object: {metadata: {name: web-2}}}
