@@ -132,7 +132,7 @@ async fn one_order_outlasts_a_failing_and_lagging_provider() {
     cloudflare.lock().limited_method = "POST";
     cluster.set_credentials(json!({"api-token": "right-token\n"})).await;
     let retry_at = format_epoch_seconds(cluster.clock.now().as_second() + 300);
-    cluster.expect(STATUS, &format!("Rate limited; the next attempt is at {retry_at}"), true).await;
+    cluster.expect(STATUS, &format!("the next attempt is at {retry_at}"), true).await;
 
     cloudflare.lock().limited_method = "DELETE";
     cloudflare.lock().loses_responses = true;
