@@ -30,7 +30,7 @@ await step('stays logged in when the server does not respond', async () => {
   const review = '**/selfsubjectreviews';
   await page.route(review, (route) => route.fulfill({ status: 503, body: 'unavailable' }));
   await page.reload();
-  await heading('Log in to Kybern').waitFor();
+  await heading('The cluster is not available').waitFor();
   await page.unroute(review);
   await page.reload();
   await heading('Overview').waitFor();
