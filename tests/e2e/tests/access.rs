@@ -31,6 +31,7 @@ impl Drop for Cleanup {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn each_kind_of_role_binding_grants_only_its_scope() {
     let (ns, other_ns) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
     let id = std::process::id();
@@ -73,6 +74,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_user_is_created_authorized_and_revoked() {
     let Some([program, admin_kubeconfig, cluster]) = require_env(["KYBERN", "KUBECONFIG", "KYBERN_NAME"]) else {
         return;

@@ -22,6 +22,7 @@ spec:
 "#;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_busy_deployment_is_scaled_up() {
     let ns = Namespace::new("autoscaling");
     ns.apply(BUSY_DEPLOYMENT);

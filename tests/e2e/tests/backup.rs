@@ -17,6 +17,7 @@ fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let Some(kybern) = Kybern::from_env() else { return };
     let (ns, dir) = (Namespace::new("backup"), TempDir::new("backup"));
@@ -128,6 +129,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
     let Some(kybern) = Kybern::from_env() else { return };
     let dir = TempDir::new("full-disk");
@@ -155,6 +157,7 @@ fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn recovery_key_decrypts_snapshots_without_a_passphrase() {
     let Some(kybern) = Kybern::from_env() else { return };
     let dir = TempDir::new("recovery-key");
@@ -174,6 +177,7 @@ fn recovery_key_decrypts_snapshots_without_a_passphrase() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
     let Some(kybern) = Kybern::from_env() else { return };
     let Some([moto]) = require_env(["MOTO_SERVER"]) else { return };

@@ -63,6 +63,7 @@ fn assert_throttled(direction: &str, qdisc: &Value) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn bandwidth_annotations_limit_ingress_and_egress() {
     let Some([cluster]) = require_env(["KYBERN_NAME"]) else { return };
     let ns = Namespace::new("bandwidth");

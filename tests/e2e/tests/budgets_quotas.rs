@@ -14,6 +14,7 @@ impl Drop for UncordonGuard {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
     let ns = Namespace::new("drain");
     ns.apply(&web_deployment("web", 2));
@@ -44,6 +45,7 @@ fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn taints_are_added_and_removed() {
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("e2e-{}", std::process::id());
@@ -55,6 +57,7 @@ fn taints_are_added_and_removed() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_quota_limits_a_namespace() {
     let ns = Namespace::new("quota");
     ns.run(&["create", "quota", "q", "--hard=pods=1,count/configmaps=3"]);
@@ -82,6 +85,7 @@ fn a_quota_limits_a_namespace() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
     let ns = Namespace::new("autoscale");
     ns.apply(&web_deployment("web", 1));
@@ -107,6 +111,7 @@ fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn cascading_deletion_orphans_dependents_or_deletes_them_first() {
     let ns = Namespace::new("cascade");
     ns.apply(&web_deployment("web", 1));
@@ -121,6 +126,7 @@ fn cascading_deletion_orphans_dependents_or_deletes_them_first() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn manually_managed_endpoints_are_mirrored_to_slices() {
     let ns = Namespace::new("mirror");
     ns.apply(

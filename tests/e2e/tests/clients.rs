@@ -17,6 +17,7 @@ fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> V
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_python_client_works() {
     let Some([python]) = require_env(["KYBERN_PYTHON"]) else { return };
     let program = "../clients/python/client.py";
@@ -27,6 +28,7 @@ fn the_python_client_works() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_kube_crate_works() {
     let Some([program]) = require_env(["KYBERN_KUBE_CLIENT"]) else { return };
     assert_eq!(run_client(&program, &[], "kube"), ["ok list", "ok watch", "ok patch", "ok apply", "ok exec"]);

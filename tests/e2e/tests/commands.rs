@@ -12,6 +12,7 @@ fn config_map(value: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn server_side_apply_reports_conflicts_unless_forced() {
     let ns = Namespace::new("serverside");
     let apply = |manager: &str, value: &str, extra_args: &[&str]| {
@@ -52,6 +53,7 @@ fn server_side_apply_reports_conflicts_unless_forced() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_last_applied_configuration_is_viewed_and_set() {
     let ns = Namespace::new("lastapplied");
     ns.apply(&config_map("1"));
@@ -71,6 +73,7 @@ fn the_last_applied_configuration_is_viewed_and_set() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn apply_prunes_removed_objects() {
     let ns = Namespace::new("prune");
     let labelled_config_map = |name: &str| {
@@ -84,6 +87,7 @@ fn apply_prunes_removed_objects() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn set_subcommands_update_objects() {
     let ns = Namespace::new("set");
     ns.apply(&web_deployment("web", 0));
@@ -116,6 +120,7 @@ fn set_subcommands_update_objects() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_is_run_from_the_command_line() {
     let ns = Namespace::new("run");
     let image = "--image=kybern.local/web:1";
@@ -138,6 +143,7 @@ fn a_pod_is_run_from_the_command_line() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn kubectl_proxy_serves_the_api_and_service_proxies() {
     let ns = Namespace::new("proxy");
     ns.apply(&web_deployment("web", 1));
@@ -166,6 +172,7 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn auth_reconcile_adds_rules_and_whoami_shows_the_user() {
     let ns = Namespace::new("reconcile");
     let role = format!(
@@ -191,6 +198,7 @@ fn auth_reconcile_adds_rules_and_whoami_shows_the_user() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn kustomizations_are_built_applied_and_deleted() {
     let ns = Namespace::new("kustomize");
     let dir = TempDir::new("kustomize");
@@ -210,6 +218,7 @@ fn kustomizations_are_built_applied_and_deleted() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     let ns = Namespace::new("wait");
     let waiter = ns.background(&["wait", "--for=create", "configmap/c", "--timeout=30s"]);
@@ -243,6 +252,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn cluster_info_dump_and_cordon_work() {
     let ns = Namespace::new("dump");
     ns.apply(&shell_pod("logger", "echo hello; sleep 600"));
@@ -264,6 +274,7 @@ fn cluster_info_dump_and_cordon_work() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn completions_come_from_the_cluster() {
     let ns = Namespace::new("completion");
     ns.run(&["create", "configmap", "completed"]);
@@ -279,6 +290,7 @@ fn completions_come_from_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_plugin_reaches_the_cluster() {
     use std::os::unix::fs::PermissionsExt;
     let dir = TempDir::new("plugin");
@@ -292,6 +304,7 @@ fn a_plugin_reaches_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn explain_supports_api_versions_and_recursive_output() {
     let v1_spec = run(&["explain", "hpa.spec", "--api-version=autoscaling/v1"], None).expect("explain");
     assert!(v1_spec.contains("targetCPUUtilizationPercentage"), "{v1_spec}");

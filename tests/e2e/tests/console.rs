@@ -10,6 +10,7 @@ use std::process::Command;
 const PROGRAMS: [&str; 4] = ["recovery", "console", "faults", "screens"];
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_console_works_in_a_browser() {
     let Some([_, _]) = require_env(["KYBERN_PLAYWRIGHT", "KYBERN"]) else { return };
     for program in PROGRAMS {

@@ -131,6 +131,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, kybern_program: &str, source:
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn volumes_survive_driver_and_agent_crashes() {
     let Some([image, kybern_program]) = require_env(["KYBERN_CSI_DRIVER", "KYBERN"]) else { return };
     let ns = Namespace::new("csi");

@@ -120,6 +120,7 @@ fn delete_claims_and_snapshot(ns: &Namespace, driver_dir: &TempDir) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_volume_is_provisioned_expanded_copied_moved_and_deleted() {
     let Some([image, _]) = require_env(["KYBERN_CSI_DRIVER", "KYBERN"]) else { return };
     // The nodes of a dev cluster share the host's file system.

@@ -90,6 +90,7 @@ fn test_permissions(ns: &Namespace) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_custom_resource_behaves_like_a_built_in_one() {
     let _cleanup = Cleanup;
     let ns = Namespace::new("custom");

@@ -4,6 +4,7 @@ use kybern_e2e::require_env;
 use std::process::Command;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_cluster_reaches_the_outside_unless_it_is_isolated() {
     let Some(_) = require_env(["KYBERN", "KYBERN_NAME", "DOCKER_REGISTRY"]) else { return };
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/dev/outside.sh")).output().expect("the script");

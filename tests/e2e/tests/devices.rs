@@ -178,6 +178,7 @@ fn share_and_taint_a_device(ns: &Namespace) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts() {
     let Some(_) = require_env(["KYBERN_DEVICES"]) else { return };
     let ns = Namespace::new("devices");

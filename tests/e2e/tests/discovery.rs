@@ -3,6 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn api_resources_lists_every_kind_with_its_names_and_verbs() {
     let table = run(&["api-resources", "-o", "wide"], None).unwrap();
     let row = |plural: &str| {
@@ -24,6 +25,7 @@ fn api_resources_lists_every_kind_with_its_names_and_verbs() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn versions_health_and_cluster_info_are_reported() {
     let versions = run(&["api-versions"], None).unwrap();
     for expected in ["v1", "apps/v1", "batch/v1", "rbac.authorization.k8s.io/v1", "coordination.k8s.io/v1"] {
@@ -43,6 +45,7 @@ fn versions_health_and_cluster_info_are_reported() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn explain_shows_fields_types_and_the_recursive_tree() {
     let explanation = run(&["explain", "deployment.spec.strategy.rollingUpdate"], None).unwrap();
     for expected in ["GROUP:", "KIND:", "VERSION:", "maxSurge", "maxUnavailable", "<IntOrString>"] {
@@ -65,6 +68,7 @@ fn explain_shows_fields_types_and_the_recursive_tree() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn auth_can_i_matches_the_actual_permissions() {
     assert_eq!(run(&["auth", "can-i", "create", "pods"], None).unwrap().trim(), "yes");
     let ns = Namespace::new("rights");

@@ -4,6 +4,7 @@ use kybern_e2e::{Namespace, ensure, eventually, shell_pod, web_deployment};
 use serde_json::json;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn external_name_srv_and_ptr_lookups_resolve_to_the_service() {
     let ns = Namespace::new("names");
     ns.apply(&web_deployment("web", 1));

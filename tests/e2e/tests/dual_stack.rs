@@ -12,6 +12,7 @@ fn node_ipv6_addresses() -> Option<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
     let Some(node_addresses) = node_ipv6_addresses() else { return };
     let ns = Namespace::new("six");

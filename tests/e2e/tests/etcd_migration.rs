@@ -119,6 +119,7 @@ fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Resul
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn objects_move_into_etcd_and_back() {
     let Some([kybern, kubeconfig, bin_dir]) = require_env(["KYBERN", "KUBECONFIG", "ETCD_PROGRAMS"]) else { return };
     let (ns, dir) = (Namespace::new("migration"), TempDir::new("migration"));

@@ -228,6 +228,7 @@ fn start_server(dir: &TempDir, name: &str, join_flags: &[&str]) -> (LocalServer,
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn responses_match_etcd() {
     let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl");
@@ -252,6 +253,7 @@ fn responses_match_etcd() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn roles_grant_access() {
     let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl-roles");
@@ -287,6 +289,7 @@ fn all_endpoints(client: &Kubectl, args: &[&str], field: &str) -> anyhow::Result
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn members_agree_and_snapshots_have_all_keys() {
     let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl-members");

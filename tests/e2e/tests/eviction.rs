@@ -23,6 +23,7 @@ impl Drop for Taint {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
     let ns = Namespace::new("taint");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();

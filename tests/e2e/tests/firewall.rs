@@ -36,6 +36,7 @@ impl Drop for Firewall {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn net_check_reports_a_rejecting_firewall_and_suggests_a_fix_that_works() {
     let Some([kybern, cluster, kubeconfig]) = require_env(["KYBERN", "KYBERN_NAME", "KUBECONFIG"]) else { return };
     let Some(_) = require_program("iptables", &["-V"]) else { return };

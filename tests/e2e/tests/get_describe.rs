@@ -9,6 +9,7 @@ fn config_map(name: &str, tier: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn get_supports_all_output_formats_and_selectors() {
     let ns = Namespace::new("formats");
     ns.apply(&(config_map("one", "front") + &config_map("two", "back")));
@@ -47,6 +48,7 @@ fn get_supports_all_output_formats_and_selectors() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn table_columns_match_kubernetes() {
     let ns = Namespace::new("columns");
     ns.apply(&web_deployment("web", 1));
@@ -88,6 +90,7 @@ fn table_columns_match_kubernetes() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_watch_shows_each_change_as_it_happens() {
     let ns = Namespace::new("watch");
     let watch = ns.background(&["get", "pods", "-w", "--output-watch-events"]);
@@ -117,6 +120,7 @@ fn a_watch_shows_each_change_as_it_happens() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn describe_shows_the_status_and_events_of_a_workload() {
     let ns = Namespace::new("describe");
     ns.apply(&web_deployment("web", 1));

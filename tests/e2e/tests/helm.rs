@@ -93,11 +93,13 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn helm_3_manages_an_operator() {
     test_helm("HELM3", "helm3");
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn helm_4_manages_an_operator() {
     test_helm("HELM4", "helm4");
 }

@@ -3,6 +3,7 @@
 use kybern_e2e::{Kybern, Namespace, ensure, eventually, require_env};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn history_shows_changed_fields_managers_and_users() {
     let Some(kybern) = Kybern::from_env() else { return };
     let Some([cluster]) = require_env(["KYBERN_NAME"]) else { return };

@@ -30,6 +30,7 @@ fn delete_and_read_log(ns: &Namespace) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     let ns = Namespace::new("prestop");
     // The hook writes to the container's standard output.
@@ -38,6 +39,7 @@ fn a_container_gets_sigterm_after_its_pre_stop_hook() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
     let ns = Namespace::new("endless");
     // The first pause is longer than the two seconds that a container gets without any grace period. The second
@@ -47,6 +49,7 @@ fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_event_for_a_failed_hook_omits_its_output() {
     let ns = Namespace::new("hookfails");
     start_pod_with_hook(&ns, LONG_GRACE_SECONDS, "echo password; exit 1");

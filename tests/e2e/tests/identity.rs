@@ -69,6 +69,7 @@ fn run_script(dir: &TempDir, config: &str, script: &str) -> anyhow::Result<Strin
 
 /// Follows the tutorial on CertificateSigningRequests in the Kubernetes documentation.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_documented_csr_tutorial_creates_a_working_user() {
     let (ns, dir) = (Namespace::new("csr"), TempDir::new("csr"));
     let config = tutorial_kubeconfig(&dir, ns.name());
@@ -138,6 +139,7 @@ EOF"#
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_new_cluster_passes_the_security_checks() {
     let Some([program, cluster]) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let data_dir = format!("/var/lib/kybern/dev/{cluster}/server-1");
@@ -149,6 +151,7 @@ fn a_new_cluster_passes_the_security_checks() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_certificate_from_an_unknown_ca_is_unauthorized() {
     let dir = TempDir::new("foreign");
     let (key, certificate) = (dir.path("k"), dir.path("c"));
@@ -208,6 +211,7 @@ fn request_from_pod(ns: &Namespace, credentials: &str, path: &str) -> anyhow::Re
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     let ns = Namespace::new("frompod");
     ns.run(&["create", "serviceaccount", "web"]);
@@ -242,6 +246,7 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted() {
     let (ns, dir) = (Namespace::new("inpod"), TempDir::new("inpod"));
     ns.run(&["create", "serviceaccount", "web"]);
@@ -293,6 +298,7 @@ curl --cacert ${CACERT} -X GET ${APISERVER}/api
 "#;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_documented_curl_script_works_inside_a_pod() {
     let Some(_) = require_program("/usr/bin/curl", &["--version"]) else { return };
     let ns = Namespace::new("curl");
@@ -316,6 +322,7 @@ fn the_documented_curl_script_works_inside_a_pod() {
 
 /// The documented way to create a token that does not expire.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_token_secret_is_populated_and_then_deleted_along_with_its_service_account() {
     let (ns, dir) = (Namespace::new("tokensecret"), TempDir::new("tokensecret"));
     ns.apply(

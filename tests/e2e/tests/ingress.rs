@@ -74,6 +74,7 @@ fn create_certificate(ns: &Namespace, dir: &TempDir, label: &str, host: &str) ->
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn hosts_are_routed_to_their_services_on_every_node() {
     let ns = Namespace::new("ingress");
     deploy_service(&ns, "one");
@@ -116,6 +117,7 @@ fn hosts_are_routed_to_their_services_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn certificates_come_from_secrets_and_change_live() {
     let ns = Namespace::new("ingress-tls");
     let dir = TempDir::new("ingress-tls");
@@ -147,6 +149,7 @@ fn certificates_come_from_secrets_and_change_live() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn invalid_ingresses_get_events_and_do_not_affect_others() {
     let ns = Namespace::new("ingress-bad");
     let other_ns = Namespace::new("ingress-thief");
@@ -178,6 +181,7 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_ip_block_with_the_nodes_addresses_admits_the_proxies_of_all_nodes() {
     let (ns, nodes) = (Namespace::new("ingress-policy"), node_addresses());
     let block = |node: &String| match node.strip_prefix('[') {
@@ -244,6 +248,7 @@ fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     let Some(_) = require_program("chromium", &["--version"]) else { return };
     let ns = Namespace::new("ingress-web");
@@ -300,6 +305,7 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_gateway_shares_the_port_of_ingresses_on_every_node() {
     let (ns, dir) = (Namespace::new("gateway"), TempDir::new("gateway"));
     deploy_service(&ns, "web");

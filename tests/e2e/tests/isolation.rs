@@ -18,6 +18,7 @@ fn logs_after_success(ns: &Namespace, pod: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn share_process_namespace_makes_other_containers_visible() {
     let ns = Namespace::new("shared");
     let other_container = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
@@ -31,6 +32,7 @@ fn share_process_namespace_makes_other_containers_visible() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     let ns = Namespace::new("host");
     let node = first_node();
@@ -52,6 +54,7 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_localhost_seccomp_profile_restricts_system_calls() {
     let ns = Namespace::new("profile");
     let (node, name) = (first_node(), format!("{}.json", ns.name()));
@@ -75,6 +78,7 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_container_over_its_memory_limit_is_oom_killed() {
     let ns = Namespace::new("greedy");
     let limit = "    resources: { limits: { memory: 32Mi } }\n";
@@ -114,6 +118,7 @@ impl Drop for RuntimeClass {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_uses_the_handler_of_its_runtime_class() {
     let ns = Namespace::new("runtime");
     let (known_class, unknown_class) = (RuntimeClass::new(&ns, "runc"), RuntimeClass::new(&ns, "nowhere"));
@@ -137,6 +142,7 @@ fn has_feature(path: &str) -> bool {
 /// Covers user namespaces and `supplementalGroupsPolicy`, which need containerd 2.0. User namespaces also need runc
 /// 1.2.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_can_use_the_features_that_their_node_reports() {
     let ns = Namespace::new("features");
     let user_namespace_pod = shell_pod("users", "cat /proc/self/uid_map; touch /v/file; stat -c %u /v/file");

@@ -28,6 +28,7 @@ fn wait_for_completion(ns: &Namespace, name: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_job_stops_at_its_completion_count() {
     let ns = Namespace::new("job");
     ns.apply(&job("count", "exit 0", "completions: 4\n  parallelism: 2"));
@@ -50,6 +51,7 @@ fn a_job_stops_at_its_completion_count() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_indexed_job_gives_every_pod_its_index() {
     let ns = Namespace::new("indexed");
     let script = "echo $JOB_COMPLETION_INDEX $(hostname)";
@@ -66,6 +68,7 @@ fn an_indexed_job_gives_every_pod_its_index() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_job_fails_by_backoff_limit_or_pod_failure_policy() {
     let ns = Namespace::new("failing");
     ns.apply(&job("limit", "exit 1", "backoffLimit: 0"));
@@ -82,6 +85,7 @@ fn a_job_fails_by_backoff_limit_or_pod_failure_policy() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_job_is_suspended_resumed_and_deleted_after_its_ttl() {
     let ns = Namespace::new("suspended");
     ns.apply(&job("rest", "sleep 600", "suspend: true"));
@@ -119,6 +123,7 @@ fn a_job_is_suspended_resumed_and_deleted_after_its_ttl() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_cron_job_runs_on_schedule_and_on_demand() {
     let ns = Namespace::new("cron");
     let error =

@@ -83,6 +83,7 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("survival");

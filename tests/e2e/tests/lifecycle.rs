@@ -27,18 +27,21 @@ fn check_deletion(ns: &Namespace, grace_seconds: u32, on_sigterm: &str, last_lin
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
     // The grace period is far longer than the test waits for the deletion.
     check_deletion(&Namespace::new("graceful"), 3600, "echo terminated; exit 0", "terminated", 0);
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_that_ignores_sigterm_is_killed_after_its_grace_period() {
     // The shell prints the line only if it outlives the minimum grace period of two seconds. 137 stands for SIGKILL.
     check_deletion(&Namespace::new("deaf"), 10, "sleep 3; echo still running", "still running", 137);
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_forced_deletion_does_not_wait() {
     let ns = Namespace::new("force");
     ns.apply(&shell_pod("p", "trap '' TERM; while :; do sleep 1; done").replace("Seconds: 1", "Seconds: 600"));
@@ -48,6 +51,7 @@ fn a_forced_deletion_does_not_wait() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn deleting_a_namespace_deletes_its_objects() {
     let ns = Namespace::new("emptied");
     ns.apply(&kybern_e2e::web_deployment("web", 2));
@@ -61,6 +65,7 @@ fn deleting_a_namespace_deletes_its_objects() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pod_events_are_recorded_and_can_be_selected() {
     let ns = Namespace::new("events");
     ns.apply(&shell_pod("p", "exit 0"));

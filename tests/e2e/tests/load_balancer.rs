@@ -44,6 +44,7 @@ fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String 
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_service_gets_a_pool_address_that_a_node_announces() {
     // The nodes must be on this machine's local network, as in a dev cluster.
     let Some(_) = require_env(["KYBERN"]) else { return };
@@ -76,6 +77,7 @@ fn a_service_gets_a_pool_address_that_a_node_announces() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_api_is_served_on_a_virtual_ip_that_its_certificates_cover() {
     // Only dev clusters are known to have a virtual IP.
     let Some(_) = require_env(["KYBERN"]) else { return };

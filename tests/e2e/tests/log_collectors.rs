@@ -4,6 +4,7 @@ use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_that_mounts_var_log_can_read_container_logs() {
     let ns = Namespace::new("collector");
     ns.apply(&shell_pod("writer", "echo collected; sleep 600"));

@@ -85,6 +85,7 @@ fn wait_for_starts(ns: &Namespace, nodes: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
     let Some([image, _]) = require_env(["KYBERN_CSI_DRIVER", "KYBERN"]) else { return };
     // The nodes of a dev cluster share the host's file system.

@@ -31,6 +31,7 @@ fn assert_config_maps(server: &LocalServer, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
     let Some(_) = require_env(["KYBERN"]) else { return };
     let dir = TempDir::new("witness");
@@ -66,6 +67,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn recover_turns_the_surviving_server_into_a_new_cluster() {
     let Some(_) = require_env(["KYBERN"]) else { return };
     let dir = TempDir::new("recover");
@@ -132,6 +134,7 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, write_count: &AtomicUsize
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn servers_join_and_leave_under_load_without_losing_a_write() {
     let Some(_) = require_env(["KYBERN"]) else { return };
     let (dir, write_count) = (TempDir::new("resize"), AtomicUsize::new(0));

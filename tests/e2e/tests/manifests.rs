@@ -40,6 +40,7 @@ fn wait_until_deleted(ns: &Namespace, name: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn files_on_any_server_are_applied_and_pruned() {
     let Some(first_server_file) = manifest_path("server-1", "e2e.yaml") else { return };
     let Some(third_server_file) = manifest_path("server-3", "e2e.yaml") else { return };
@@ -61,6 +62,7 @@ fn files_on_any_server_are_applied_and_pruned() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_invalid_manifest_is_reported_until_it_is_corrected() {
     let Some(file) = manifest_path("server-2", "e2e-invalid.yaml") else { return };
     let ns = Namespace::new("invalid");

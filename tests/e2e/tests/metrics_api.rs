@@ -62,6 +62,7 @@ fn manifest(ns: &Namespace, image: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn kubectl_top_uses_an_installed_metrics_server() {
     let Some(image) = operators_image() else { return };
     let ns = Namespace::new("metrics");

@@ -5,6 +5,7 @@ use serde_json::json;
 use std::process::Command;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port() {
     let ns = Namespace::new("network");
     ns.apply(&web_deployment("web", 2));
@@ -56,6 +57,7 @@ fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port()
 
 /// DNS entries in the `coredns-custom` ConfigMap take effect, and disappear when it is deleted.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn dns_serves_names_from_the_custom_config_map() {
     let ns = Namespace::new("dns");
     ns.apply(&shell_pod("client", "sleep 3600"));
@@ -81,6 +83,7 @@ fn dns_serves_names_from_the_custom_config_map() {
 
 /// `kybern net check` succeeds on every node.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_network_is_checked_from_every_node() {
     let Some([kybern, kubeconfig]) = require_env(["KYBERN", "KUBECONFIG"]) else { return };
     let check = |extra_args: &[&str]| {

@@ -10,11 +10,13 @@ fn run_script(name: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_services_dns_ingress_and_policies_work_without_ipv4() {
     run_script("ipv6-only.sh");
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn wireguard_hides_pod_traffic_and_connections_survive_the_switch() {
     run_script("wireguard.sh");
 }

@@ -264,11 +264,13 @@ impl PolicyMatrix {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn ingress_policies_allow_only_the_selected_peers_and_ports() {
     PolicyMatrix::new("ingress").run();
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn egress_policies_allow_only_the_selected_peers_and_ports() {
     PolicyMatrix::new("egress").run();
 }
@@ -276,6 +278,7 @@ fn egress_policies_allow_only_the_selected_peers_and_ports() {
 /// The policy exists before the pod starts, so even the pod's first connection is blocked. Policies do not block
 /// connections from host-network pods on the same node.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
     let deny_all = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},

@@ -28,6 +28,7 @@ fn wait_for_waiting_reason(ns: &Namespace, pod: &str, reason: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn hostname_host_aliases_and_dns_config_are_applied() {
     let ns = Namespace::new("names");
     let spec = "hostname: db\nsubdomain: peers\nsetHostnameAsFQDN: true\nhostAliases:\n- { ip: 192.0.2.7, hostnames: [one, two] }\n\
@@ -47,6 +48,7 @@ fn hostname_host_aliases_and_dns_config_are_applied() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_running_pod_is_debugged_with_an_ephemeral_container() {
     let ns = Namespace::new("debug");
     ns.apply(&pod("p", "", ""));
@@ -73,6 +75,7 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sidecars_start_before_and_stop_after_the_main_container() {
     let ns = Namespace::new("sidecars");
     let script = |name: &str| {
@@ -115,6 +118,7 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn failing_probes_restart_a_container_or_keep_it_unready() {
     let ns = Namespace::new("probes");
     let failing_probe = "livenessProbe: { exec: { command: [\"false\"] }, periodSeconds: 1, failureThreshold: 1, \
@@ -143,6 +147,7 @@ fn failing_probes_restart_a_container_or_keep_it_unready() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn security_contexts_and_default_confinement_are_applied() {
     let ns = Namespace::new("security");
     let container_context = "securityContext: { runAsUser: 1234, runAsGroup: 5678, readOnlyRootFilesystem: true, \
@@ -177,6 +182,7 @@ fn security_contexts_and_default_confinement_are_applied() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_reports_why_its_image_is_unavailable() {
     let ns = Namespace::new("images");
     for (name, image, policy) in [
@@ -203,6 +209,7 @@ fn a_pod_reports_why_its_image_is_unavailable() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_running_container_is_resized_in_place() {
     let ns = Namespace::new("resize");
     ns.apply(&pod(
@@ -257,6 +264,7 @@ fn a_running_container_is_resized_in_place() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn top_shows_resource_usage() {
     let ns = Namespace::new("top");
     ns.apply(&pod("p", "", ""));
@@ -307,6 +315,7 @@ fn check_stats_summary(ns: &Namespace) {
 
 /// Existing dashboards, alerts and tools for the kubelet depend on these metric names and paths.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_node_serves_the_kubelets_metrics_and_paths() {
     let ns = Namespace::new("measures");
     ns.apply(&shell_pod("p", "sleep 600"));
@@ -339,6 +348,7 @@ fn a_node_serves_the_kubelets_metrics_and_paths() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
     let ns = Namespace::new("outgrown");
     let spec = "restartPolicy: Never\nvolumes: [{ name: v, emptyDir: { sizeLimit: 1Mi } }]";
@@ -356,6 +366,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_fails_after_its_active_deadline() {
     let ns = Namespace::new("deadline");
     ns.apply(&pod("p", "restartPolicy: Never\nactiveDeadlineSeconds: 2", ""));
@@ -366,6 +377,7 @@ fn a_pod_fails_after_its_active_deadline() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_post_start_hook_delays_the_following_containers() {
     let ns = Namespace::new("hooks");
     let hook = "lifecycle: { postStart: { exec: { command: [\"/bin/sh\", \"-c\", \"sleep 2; touch /tmp/hooked\"] } } }";
@@ -379,6 +391,7 @@ fn a_post_start_hook_delays_the_following_containers() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_node_rejects_a_pod_that_does_not_fit() {
     let ns = Namespace::new("misfit");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();

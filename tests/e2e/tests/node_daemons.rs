@@ -45,6 +45,7 @@ fn install_copy(agent: &str) {
 
 /// `KYBERN_STOP_SECONDS` sets how long the agent is stopped.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sites_and_dns_are_served_while_the_agent_is_killed_stopped_and_upgraded() {
     let Some([_, cluster]) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let stop_seconds = std::env::var("KYBERN_STOP_SECONDS").map_or(1, |text| text.parse().expect("a number"));

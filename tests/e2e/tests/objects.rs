@@ -3,6 +3,7 @@
 use kybern_e2e::{Namespace, TempDir, run, shell_pod, web_deployment};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_config_map_supports_every_verb() {
     let ns = Namespace::new("verbs");
     let output = ns.kubectl(&["create", "configmap", "c", "--from-literal=a=1"]).unwrap();
@@ -40,6 +41,7 @@ fn a_config_map_supports_every_verb() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn apply_reports_created_configured_and_unchanged() {
     let ns = Namespace::new("apply");
     let manifest =
@@ -53,6 +55,7 @@ fn apply_reports_created_configured_and_unchanged() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn errors_for_unknown_fields_and_invalid_names_include_the_field_path() {
     let ns = Namespace::new("strict");
     let with_unknown_field = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndatta: { a: b }\n";
@@ -64,6 +67,7 @@ fn errors_for_unknown_fields_and_invalid_names_include_the_field_path() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn edit_saves_the_editors_changes_and_skips_unchanged_objects() {
     let ns = Namespace::new("edit");
     ns.run(&["create", "configmap", "c", "--from-literal=a=before"]);
@@ -77,6 +81,7 @@ fn edit_saves_the_editors_changes_and_skips_unchanged_objects() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn create_subcommands_create_their_kinds() {
     let ns = Namespace::new("create");
     let cases: [(&[&str], &str); 9] = [
@@ -107,6 +112,7 @@ fn create_subcommands_create_their_kinds() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
     let ns = Namespace::new("dry");
     let manifest =
@@ -129,6 +135,7 @@ fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn labels_can_be_added_and_removed_but_changing_one_needs_overwrite() {
     let ns = Namespace::new("labels");
     ns.run(&["create", "configmap", "c"]);
@@ -149,6 +156,7 @@ fn labels_can_be_added_and_removed_but_changing_one_needs_overwrite() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn delete_accepts_files_selectors_and_all() {
     let ns = Namespace::new("delete");
     let scratch = TempDir::new("delete");
@@ -172,6 +180,7 @@ fn delete_accepts_files_selectors_and_all() {
 /// This needs an end-to-end test, because only here do the server's threads have their real stack size. Unit tests use
 /// larger stacks.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn deeply_nested_json_is_rejected_without_crashing_the_server() {
     let (ns, dir) = (Namespace::new("deep"), TempDir::new("deep"));
     let (file, config_maps_path) = (dir.path("deep.json"), format!("/api/v1/namespaces/{}/configmaps", ns.name()));

@@ -3,6 +3,7 @@
 use kybern_e2e::{Kubectl, Namespace, ensure, eventually, require_env, shell_pod, table_cells, web_deployment};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_old_client_reads_and_writes() {
     let Some([program]) = require_env(["KUBECTL_OLD"]) else { return };
     let ns = Namespace::new("old");
@@ -40,6 +41,7 @@ fn the_old_client_reads_and_writes() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_old_client_supports_logs_exec_and_cp() {
     let Some([program]) = require_env(["KUBECTL_OLD"]) else { return };
     let ns = Namespace::new("oldstream");

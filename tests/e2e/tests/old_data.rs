@@ -77,12 +77,14 @@ impl ReleasedData {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn data_of_6b955de_is_upgraded_saved_and_restored() {
     let Some(data) = ReleasedData::unpack("6b955de") else { return };
     data.upgrade_and_restore();
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn data_and_a_snapshot_of_01606c7f_are_upgraded_saved_and_restored() {
     let Some(data) = ReleasedData::unpack("01606c7f") else { return };
     drop(data.restore("saved.snapshot", "from-saved"));
@@ -90,6 +92,7 @@ fn data_and_a_snapshot_of_01606c7f_are_upgraded_saved_and_restored() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn data_and_a_snapshot_of_a2d14765_are_upgraded_saved_and_restored() {
     let Some(data) = ReleasedData::unpack("a2d14765") else { return };
     drop(data.restore("saved.snapshot", "from-saved"));

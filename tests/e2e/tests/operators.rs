@@ -253,6 +253,7 @@ fn test_operator(framework: Framework) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_operator_written_with_kopf_works() {
     if operators_image().is_none() {
         return;
@@ -264,6 +265,7 @@ fn an_operator_written_with_kopf_works() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_operator_written_with_the_kube_crate_works() {
     test_operator(Framework::Kube);
 }

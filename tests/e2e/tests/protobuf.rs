@@ -154,6 +154,7 @@ fn decode_base64(encoded: &str) -> Vec<u8> {
 /// - WatchEvent: `type` = 1, `object` = 2
 /// - Status: `reason` = 4
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let ns = Namespace::new("protobuf");
     eventually("the root CA's ConfigMap exists", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));

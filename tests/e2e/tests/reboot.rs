@@ -69,6 +69,7 @@ fn pin_to_node(pod: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_database_keeps_its_data_when_its_node_loses_power() {
     let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("reboot");

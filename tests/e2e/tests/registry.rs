@@ -119,6 +119,7 @@ fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_private_registry_needs_the_password_and_nodes_share_layers() {
     let Some([registry_program, cluster, kybern]) = require_env(["DOCKER_REGISTRY", "KYBERN_NAME", "KYBERN"]) else {
         return;

@@ -75,6 +75,7 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     let Some(cluster) = DevCluster::from_env() else { return };
     let (kybern, ns, dir) = (&cluster.kybern, Namespace::new("restore"), TempDir::new("restore"));

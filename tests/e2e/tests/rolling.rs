@@ -21,6 +21,7 @@ fn servers() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn no_request_fails_while_the_servers_are_restarted() {
     let Some([python, cluster]) = require_env(["KYBERN_PYTHON", "KYBERN_NAME"]) else { return };
     let server_urls = servers();

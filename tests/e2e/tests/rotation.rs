@@ -103,6 +103,7 @@ fn ca_bundle_in_pod(ns: &Namespace) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn all_certificates_and_cas_are_rotated_under_load() {
     let Some(cluster) = Cluster::from_env() else { return };
     let (ns, dir) = (Namespace::new("rotation"), TempDir::new("rotation"));

@@ -53,6 +53,7 @@ fn node_of(ns: &Namespace, pod: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
     let ns = Namespace::new("nowhere");
     ns.apply(&pod(
@@ -78,6 +79,7 @@ fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_gated_pod_is_scheduled_when_its_gates_are_removed() {
     let ns = Namespace::new("gates");
     ns.apply(&pod("gated", &format!("  schedulingGates: [{{ name: example.com/wait }}]\n{SLEEP_CONTAINER}")));
@@ -91,6 +93,7 @@ fn a_gated_pod_is_scheduled_when_its_gates_are_removed() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     let ns = Namespace::new("preempt");
     let high = PriorityClass::new(&ns, "high", 1000, "PreemptLowerPriority");
@@ -130,6 +133,7 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn system_priority_classes_exist_and_cannot_be_deleted() {
     let ns = Namespace::new("classes");
     for (name, value) in [("system-node-critical", "2000001000"), ("system-cluster-critical", "2000000000")] {

@@ -25,6 +25,7 @@ impl Drop for NamespaceGuard {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn writes_through_one_server_take_effect_on_all_others() {
     let servers = servers();
     let Some(_) = require("a cluster with two servers", servers.get(1)) else { return };

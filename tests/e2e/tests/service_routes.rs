@@ -17,6 +17,7 @@ fn start_pod_on_each_node(ns: &Namespace) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
     let ns = Namespace::new("svc-near");
     let pods = start_pod_on_each_node(&ns);
@@ -60,6 +61,7 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
 
 /// Because source addresses are preserved, a policy that allows traffic from the same app works across nodes.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn replicas_see_each_others_pod_addresses_through_their_service() {
     let ns = Namespace::new("svc-peers");
     let pods = start_pod_on_each_node(&ns);

@@ -36,6 +36,7 @@ fn check_pod_saw_client_ip(response: &HttpResponse) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
     let ns = Namespace::new("svc-local");
     ns.apply(&client_ip_deployment(1));
@@ -77,6 +78,7 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
     let ns = Namespace::new("svc-ranges");
     ns.apply(&client_ip_deployment(1));
@@ -120,6 +122,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn session_affinity_keeps_a_client_on_its_endpoint() {
     let ns = Namespace::new("svc-sticky");
     ns.apply(&client_ip_deployment(3));
@@ -154,6 +157,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_host_port_is_served_only_on_the_pods_node() {
     let ns = Namespace::new("svc-host");
     let patch = json!([{"op": "add", "path": "/spec/template/spec/containers/0/ports/0/hostPort", "value": 18_125}]);

@@ -29,6 +29,7 @@ fn pods_by_node(ns: &Namespace) -> anyhow::Result<BTreeMap<String, usize>> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_are_spread_evenly() {
     let ns = Namespace::new("spread");
     let rule = "      topologySpreadConstraints:\n      - { maxSkew: 1, topologyKey: kubernetes.io/hostname, \
@@ -41,6 +42,7 @@ fn pods_are_spread_evenly() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_with_anti_affinity_wait_for_a_separate_node() {
     let ns = Namespace::new("apart");
     let rule = "        podAntiAffinity:\n          requiredDuringSchedulingIgnoredDuringExecution:\n          \

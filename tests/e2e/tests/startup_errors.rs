@@ -88,6 +88,7 @@ impl Drop for KillOnDrop {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_server_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let server = Server::new(&program, "refusals");
@@ -115,6 +116,7 @@ fn a_server_reports_why_it_cannot_start() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_agent_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let (dir, valid_token) = (TempDir::new("agent-refusals"), create_token(&program, "agent"));

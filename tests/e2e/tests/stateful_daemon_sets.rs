@@ -46,6 +46,7 @@ fn revisions(ns: &Namespace, workload: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
     let ns = Namespace::new("stateful");
     ns.apply(&workload("StatefulSet", "db", "serviceName: db\n  replicas: 2"));
@@ -95,6 +96,7 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_daemon_set_runs_on_every_matching_node_and_rolls_out_updates() {
     let ns = Namespace::new("daemon");
     ns.apply(&workload("DaemonSet", "agent", ""));
@@ -134,6 +136,7 @@ fn a_daemon_set_runs_on_every_matching_node_and_rolls_out_updates() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_replication_controller_is_exposed_scaled_and_adopts_orphaned_pods() {
     let ns = Namespace::new("rc");
     ns.apply(&workload("ReplicationController", "web", "replicas: 1"));

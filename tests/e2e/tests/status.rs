@@ -11,6 +11,7 @@ fn run_failing(args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn problems_are_explained_until_they_are_solved() {
     let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let ns = Namespace::new("status");

@@ -28,6 +28,7 @@ fn wait_for_success(ns: &Namespace, pod: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
     let ns = Namespace::new("storage");
     ns.apply(&claim("data"));
@@ -78,6 +79,7 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_claim_is_bound_to_the_smallest_static_volume_that_fits() {
     let ns = Namespace::new("byhand");
     let name = ns.name().to_owned();
@@ -107,6 +109,7 @@ fn a_claim_is_bound_to_the_smallest_static_volume_that_fits() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     let ns = Namespace::new("ownclaim");
     let spec = "spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Mi } } }";
@@ -135,6 +138,7 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_claim_can_be_mounted_read_only() {
     let ns = Namespace::new("readonly");
     ns.apply(&claim("data"));
@@ -181,6 +185,7 @@ spec:
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     let ns = Namespace::new("claims");
     ns.apply(&database());
@@ -219,6 +224,7 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
 /// The test acts as a volume populator: it fills the volume of the temporary claim `prime`, then rebinds that volume to
 /// the real claim.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_claim_with_a_custom_data_source_is_bound_to_the_populated_volume() {
     let ns = Namespace::new("populator");
     let source = "spec:\n  dataSourceRef: { apiGroup: example.com, kind: Backup, name: monday }\n";

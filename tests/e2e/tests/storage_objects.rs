@@ -59,18 +59,21 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
 
 /// "CSIDriver, lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn csi_drivers_support_all_verbs() {
     check_verbs("CSIDriver", "csidrivers", json!({"spec": {"attachRequired": false}}));
 }
 
 /// "CSINode, lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn csi_nodes_support_all_verbs() {
     check_verbs("CSINode", "csinodes", json!({"spec": {"drivers": []}}));
 }
 
 /// "CSIStorageCapacity API"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn csi_storage_capacities_support_all_verbs() {
     let fields = json!({"storageClassName": "none", "nodeTopology": {}, "capacity": "1Gi"});
     check_verbs("CSIStorageCapacity", "csistoragecapacities", fields);
@@ -78,6 +81,7 @@ fn csi_storage_capacities_support_all_verbs() {
 
 /// "CSIStorageCapacity API"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn csi_storage_capacities_are_discovered_and_watched() {
     let ns = Namespace::new("capacities");
     let resources = ns.run(&["get", "--raw", "/apis/storage.k8s.io/v1"]);
@@ -98,12 +102,14 @@ fn csi_storage_capacities_are_discovered_and_watched() {
 
 /// "StorageClass, lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn storage_classes_support_all_verbs() {
     check_verbs("StorageClass", "storageclasses", json!({"provisioner": "none.example.com"}));
 }
 
 /// "VolumeAttributesClass, lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn volume_attributes_classes_support_all_verbs() {
     let fields = json!({"driverName": "none.example.com", "parameters": {"speed": "high"}});
     check_verbs("VolumeAttributesClass", "volumeattributesclasses", fields);
@@ -123,12 +129,14 @@ fn claim_fields() -> Value {
 
 /// "PersistentVolumes(Claims), lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn persistent_volumes_support_all_verbs() {
     check_verbs("PersistentVolume", "persistentvolumes", volume_fields());
 }
 
 /// "PersistentVolumes(Claims), lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn persistent_volume_claims_support_all_verbs() {
     check_verbs("PersistentVolumeClaim", "persistentvolumeclaims", claim_fields());
 }
@@ -137,6 +145,7 @@ fn persistent_volume_claims_support_all_verbs() {
 ///
 /// A node selector keeps the pods unscheduled, because their CSI driver does not exist.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_with_inline_csi_volumes_support_all_verbs() {
     let container = json!({"name": "main", "image": "kybern.local/web:1"});
     let volume = json!({"name": "inline", "csi": {"driver": "none.example.com"}});
@@ -170,6 +179,7 @@ fn check_status(kind: &str, (phase, fields): (&str, &Value), pointer: &str, stat
 
 /// "PersistentVolumes(Claims), apply changes to a pv/pvc status"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_status_of_a_persistent_volume_is_patched_and_updated() {
     let status = |message: &str| json!({"reason": "Test", "message": message});
     check_status("PersistentVolume", ("Available", &volume_fields()), "/status/message", status);
@@ -177,6 +187,7 @@ fn the_status_of_a_persistent_volume_is_patched_and_updated() {
 
 /// "PersistentVolumes(Claims), apply changes to a pv/pvc status"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_status_of_a_persistent_volume_claim_is_patched_and_updated() {
     let condition = |message: &str| json!({"type": "Test", "status": "True", "reason": "Test", "message": message});
     let status = |message: &str| json!({"conditions": [condition(message)]});
@@ -190,12 +201,14 @@ fn attachment_fields() -> Value {
 
 /// "VolumeAttachment, lifecycle"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn volume_attachments_support_all_verbs() {
     check_verbs("VolumeAttachment", "volumeattachments", attachment_fields());
 }
 
 /// "VolumeAttachment, apply changes to a volumeattachment status"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_status_of_a_volume_attachment_is_patched_and_updated() {
     let ns = Namespace::new("attachment");
     let manifest = object(&ns, "VolumeAttachment", ns.name(), &attachment_fields());

@@ -4,6 +4,7 @@ use kybern_e2e::{Namespace, TempDir, ensure, eventually, free_port, http_get_ok,
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn logs_support_limits_timestamps_follow_and_previous() {
     let ns = Namespace::new("logs");
     ns.apply(
@@ -55,6 +56,7 @@ fn logs_support_limits_timestamps_follow_and_previous() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn exec_forwards_input_output_and_exit_code() {
     let ns = Namespace::new("exec");
     ns.apply(&shell_pod("p", "sleep 3600"));
@@ -77,6 +79,7 @@ fn exec_forwards_input_output_and_exit_code() {
 /// A slow reader, as in `kubectl exec … | less`, loses no output even if the runtime or the server closes its
 /// connection before the reader has finished.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn slow_readers_receive_all_output_from_a_command() {
     let ns = Namespace::new("slow");
     ns.apply(&shell_pod("p", "sleep 3600"));
@@ -96,6 +99,7 @@ fn slow_readers_receive_all_output_from_a_command() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
     let ns = Namespace::new("terminal");
     ns.apply(&shell_pod("p", "sleep 3600"));
@@ -112,6 +116,7 @@ fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn attach_connects_to_the_main_process() {
     let ns = Namespace::new("attach");
     let manifest = shell_pod("p", "read word; echo heard $word; sleep 3600");
@@ -125,6 +130,7 @@ fn attach_connects_to_the_main_process() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn attach_without_a_terminal_ends_with_a_container_that_has_one() {
     let ns = Namespace::new("attach-tty");
     let manifest = shell_pod("p", "until [ -e /tmp/go ]; do echo tick; sleep 0.2; done; sleep 1");
@@ -139,6 +145,7 @@ fn attach_without_a_terminal_ends_with_a_container_that_has_one() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn files_and_directories_are_copied_both_ways() {
     let ns = Namespace::new("copy");
     let scratch = TempDir::new("copy");
@@ -157,6 +164,7 @@ fn files_and_directories_are_copied_both_ways() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn port_forward_works_for_pods_services_and_deployments() {
     let ns = Namespace::new("forward");
     ns.apply(&web_deployment("web", 1));

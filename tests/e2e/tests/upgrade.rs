@@ -26,6 +26,7 @@ fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn all_hosts_get_the_new_program_and_containers_keep_running() {
     let Some(_) = require_env(["KYBERN", "KYBERN_NAME"]) else { return };
     let dir = TempDir::new("upgrade");

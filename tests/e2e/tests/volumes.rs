@@ -19,6 +19,7 @@ fn wait_for_logs(ns: &Namespace, pod: &str, container: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn fs_group_changes_the_group_of_a_claims_files() {
     let ns = Namespace::new("fsgroup");
     ns.apply(CLAIM);
@@ -37,6 +38,7 @@ fn fs_group_changes_the_group_of_a_claims_files() {
 
 /// Mirrors the Kubernetes conformance test "VolumeSubpathEnvExpansion, subpath expansion".
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_expr_expands_environment_variables() {
     let ns = Namespace::new("subpath");
     let extra_fields = r#"    env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
@@ -78,6 +80,7 @@ impl Drop for SharedDirectory {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn mounts_are_visible_to_containers_with_mount_propagation() {
     let ns = Namespace::new("propagation");
     let shared_directory = SharedDirectory::new(&ns);
@@ -111,6 +114,7 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
 /// The backup pod starts first, because Velero's node agent and similar programs are already running when the pods that
 /// they back up are created.
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn backup_programs_find_volumes_in_the_kubelets_directory() {
     let ns = Namespace::new("hostpods");
     ns.apply(CLAIM);

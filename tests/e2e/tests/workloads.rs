@@ -3,6 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod, table_cells, web_deployment};
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_deployment_rolls_out_scales_updates_and_rolls_back() {
     let ns = Namespace::new("rollout");
     ns.apply(&web_deployment("web", 2));
@@ -49,6 +50,7 @@ fn a_deployment_rolls_out_scales_updates_and_rolls_back() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     let ns = Namespace::new("restart");
     ns.apply(&web_deployment("web", 2));
@@ -81,6 +83,7 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn containers_get_their_environment_and_follow_their_restart_policy() {
     let ns = Namespace::new("ends");
     ns.kubectl(&["create", "configmap", "c", "--from-literal=GREETING=hello"]).unwrap();

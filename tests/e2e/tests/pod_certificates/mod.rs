@@ -79,26 +79,31 @@ fn assert_lifetime_is_rejected(test: &str, requested: u32, message: &str) {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn the_default_lifetime_is_24_hours() {
     assert_lifetime("day", None, 86_400);
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_can_ask_for_a_lifetime_of_one_hour() {
     assert_lifetime("hour", Some(3600), 3600);
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_lifetime_above_91_days_is_rejected() {
     assert_lifetime_is_rejected("long", 7_862_401, "maxExpirationSeconds must be <= 7862400");
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_lifetime_below_one_hour_is_rejected() {
     assert_lifetime_is_rejected("short", 3599, "maxExpirationSeconds must be >= 3600");
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pods_use_every_key_type_for_mutual_tls() {
     let _agents = AGENTS.read();
     let key_types = &["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
@@ -107,6 +112,7 @@ fn pods_use_every_key_type_for_mutual_tls() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn user_annotations_reach_the_signer() {
     let _agents = AGENTS.read();
     let Some(peers) = Peers::start("path", &["ED25519"], json!({"example.com/path": "shop/cart"})) else { return };
@@ -114,6 +120,7 @@ fn user_annotations_reach_the_signer() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_waits_for_its_signer_and_reports_a_denial() {
     let _agents = AGENTS.read();
     let (ns, signer) = set_up("denial");
@@ -133,6 +140,7 @@ fn a_pod_waits_for_its_signer_and_reports_a_denial() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn service_accounts_can_read_the_api_servers_ca() {
     let ns = Namespace::new("certificates-ca");
     let user = format!("--as=system:serviceaccount:{}:default", ns.name());
@@ -145,6 +153,7 @@ fn service_accounts_can_read_the_api_servers_ca() {
 }
 
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn certificates_are_renewed_after_a_restart_of_the_agent() {
     let _agents = AGENTS.write();
     let Some([_, cluster]) = kybern_e2e::require_env(["KYBERN", "KYBERN_NAME"]) else { return };

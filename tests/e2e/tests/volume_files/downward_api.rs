@@ -91,54 +91,63 @@ fn whole_units(quantity: &str) -> u64 {
 
 /// "DownwardAPI volume, CPU limits"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_exposes_the_cpu_limit() {
     DownwardApi.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "DownwardAPI volume, CPU request"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_exposes_the_cpu_request() {
     DownwardApi.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "DownwardAPI volume, memory limits"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_exposes_the_memory_limit() {
     DownwardApi.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "DownwardAPI volume, memory request"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_exposes_the_memory_request() {
     DownwardApi.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
 /// "DownwardAPI volume, CPU limit, default node allocatable"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_cpu_limit_defaults_to_node_allocatable() {
     DownwardApi.check_allocatable("cpu");
 }
 
 /// "DownwardAPI volume, memory limit, default node allocatable"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_memory_limit_defaults_to_node_allocatable() {
     DownwardApi.check_allocatable("memory");
 }
 
 /// "DownwardAPI volume, pod name"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_exposes_the_pod_name() {
     DownwardApi.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "DownwardAPI volume, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_applies_the_default_mode() {
     DownwardApi.check_mode(&pod_field("metadata.name"), Some(0o400));
 }
 
 /// "DownwardAPI volume, file mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_applies_the_file_mode() {
     let mut item = pod_field("metadata.name");
     item["mode"] = json!(0o400);
@@ -147,66 +156,77 @@ fn downward_api_volume_applies_the_file_mode() {
 
 /// "DownwardAPI volume, update annotations"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_shows_updated_annotations() {
     DownwardApi.check_update("metadata.annotations", "annotate", "builder");
 }
 
 /// "DownwardAPI volume, update label"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn downward_api_volume_shows_updated_labels() {
     DownwardApi.check_update("metadata.labels", "label", "color");
 }
 
 /// "Projected Volume, DownwardAPI, CPU limits"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_exposes_the_cpu_limit() {
     Projected.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "Projected Volume, DownwardAPI, CPU request"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_exposes_the_cpu_request() {
     Projected.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "Projected Volume, DownwardAPI, memory limits"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_exposes_the_memory_limit() {
     Projected.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "Projected Volume, DownwardAPI, memory request"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_exposes_the_memory_request() {
     Projected.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
 /// "Projected Volume, DownwardAPI, CPU limit, node allocatable"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_cpu_limit_defaults_to_node_allocatable() {
     Projected.check_allocatable("cpu");
 }
 
 /// "Projected Volume, DownwardAPI, memory limit, node allocatable"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_memory_limit_defaults_to_node_allocatable() {
     Projected.check_allocatable("memory");
 }
 
 /// "Projected Volume, DownwardAPI, pod name"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_exposes_the_pod_name() {
     Projected.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "Projected Volume, DownwardAPI, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_applies_the_default_mode() {
     Projected.check_mode(&pod_field("metadata.name"), Some(0o400));
 }
 
 /// "Projected Volume, DownwardAPI, volume mode 0400", for one file
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_applies_the_file_mode() {
     let mut item = pod_field("metadata.name");
     item["mode"] = json!(0o400);
@@ -215,12 +235,14 @@ fn projected_volume_applies_the_file_mode() {
 
 /// "Projected Volume, DownwardAPI, update annotation"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_shows_updated_annotations() {
     Projected.check_update("metadata.annotations", "annotate", "builder");
 }
 
 /// "Projected Volume, DownwardAPI, update labels"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_shows_updated_labels() {
     Projected.check_update("metadata.labels", "label", "color");
 }

@@ -33,18 +33,21 @@ fn check_world_writable(volume: &Value, mode: &str) {
 
 /// "EmptyDir, medium default, volume mode default"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn directory_on_disk_is_world_writable() {
     check_world_writable(&on_disk(), "777");
 }
 
 /// "EmptyDir, medium memory, volume mode default"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn directory_in_memory_is_world_writable() {
     check_world_writable(&in_memory(), "1777");
 }
 
 /// "EmptyDir, Shared volumes between containers"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn directory_is_shared_by_two_containers() {
     let (ns, file) = (namespace(), "/volumes/0/file");
     let mut pod = pod(&format!("until cat {file} 2>/dev/null; do sleep 0.1; done"), &[on_disk()]);
@@ -57,72 +60,84 @@ fn directory_is_shared_by_two_containers() {
 
 /// "EmptyDir, medium default, volume mode 0644", as a non-root user
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_644_as_non_root() {
     check_mode(&on_disk(), NON_ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium memory, volume mode 0644, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_644_as_non_root() {
     check_mode(&in_memory(), NON_ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium default, volume mode 0666", as a non-root user
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_666_as_non_root() {
     check_mode(&on_disk(), NON_ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium memory, volume mode 0666,, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_666_as_non_root() {
     check_mode(&in_memory(), NON_ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium default, volume mode 0777", as a non-root user
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_777_as_non_root() {
     check_mode(&on_disk(), NON_ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium memory, volume mode 0777, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_777_as_non_root() {
     check_mode(&in_memory(), NON_ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium default, volume mode 0644", as root
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_644_as_root() {
     check_mode(&on_disk(), ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium memory, volume mode 0644"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_644_as_root() {
     check_mode(&in_memory(), ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium default, volume mode 0666", as root
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_666_as_root() {
     check_mode(&on_disk(), ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium memory, volume mode 0666"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_666_as_root() {
     check_mode(&in_memory(), ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium default, volume mode 0777", as root
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_on_disk_keeps_mode_777_as_root() {
     check_mode(&on_disk(), ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium memory, volume mode 0777"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn file_in_memory_keeps_mode_777_as_root() {
     check_mode(&in_memory(), ROOT_UID, "777");
 }

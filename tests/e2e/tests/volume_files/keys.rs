@@ -146,210 +146,245 @@ fn key_mapping_with_mode(mode: u32) -> Value {
 
 /// "ConfigMap Volume, without mapping"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_without_mapping() {
     ConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_without_mapping_as_non_root() {
     ConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, volume mode set"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_with_default_mode() {
     ConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_with_mapping() {
     ConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, with mapping, volume mode set"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_with_mapping_and_mode() {
     ConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_with_mapping_as_non_root() {
     ConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, multiple volume maps"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_in_two_volumes() {
     ConfigMap.check_two_volumes();
 }
 
 /// "ConfigMap Volume, update"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_files_follow_an_update() {
     ConfigMap.check_update();
 }
 
 /// "ConfigMap Volume, create, update and delete"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn optional_config_map_files_follow_creation_update_and_deletion() {
     ConfigMap.check_optional();
 }
 
 /// "Secrets Volume, default"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_without_mapping() {
     Secret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Secrets Volume, volume mode 0440, fsGroup 1001 and uid 1000"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_with_default_mode_and_group() {
     Secret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Secrets Volume, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_with_default_mode() {
     Secret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_with_mapping() {
     Secret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Secrets Volume, mapping, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_with_mapping_and_mode() {
     Secret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping multiple volume paths"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_is_mounted_in_two_volumes() {
     Secret.check_two_volumes();
 }
 
 /// "Secrets Volume, create, update and delete"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn optional_secret_files_follow_creation_update_and_deletion() {
     Secret.check_optional();
 }
 
 /// "Projected Volume, ConfigMap, volume mode default"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_without_mapping() {
     ProjectedConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_as_non_root() {
     ProjectedConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_with_default_mode() {
     ProjectedConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_with_mapping() {
     ProjectedConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, mapped, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_with_mapping_and_mode() {
     ProjectedConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped, non-root user"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_with_mapping_as_non_root() {
     ProjectedConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, multiple volume paths"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_is_mounted_in_two_volumes() {
     ProjectedConfigMap.check_two_volumes();
 }
 
 /// "Projected Volume, ConfigMap, update"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_config_map_files_follow_an_update() {
     ProjectedConfigMap.check_update();
 }
 
 /// "Projected Volume, ConfigMap, create, update and delete"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn optional_projected_config_map_files_follow_creation_update_and_deletion() {
     ProjectedConfigMap.check_optional();
 }
 
 /// "Projected Volume, Secrets, volume mode default"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_without_mapping() {
     ProjectedSecret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Project Volume, Secrets, non-root, custom fsGroup"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_with_default_mode_and_group() {
     ProjectedSecret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Projected Volume, Secrets, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_with_default_mode() {
     ProjectedSecret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_with_mapping() {
     ProjectedSecret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, Secrets, mapped, volume mode 0400"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_with_mapping_and_mode() {
     ProjectedSecret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped, multiple paths"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_secret_is_mounted_in_two_volumes() {
     ProjectedSecret.check_two_volumes();
 }
 
 /// "Projected Volume, Secrets, create, update delete"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn optional_projected_secret_files_follow_creation_update_and_deletion() {
     ProjectedSecret.check_optional();
 }
 
 /// "ConfigMap Volume, immutability"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn immutable_config_map_rejects_data_changes() {
     ConfigMap.check_immutable();
 }
 
 /// "Secrets Volume, immutability"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn immutable_secret_rejects_data_changes() {
     Secret.check_immutable();
 }
 
 /// "ConfigMap Volume, text data, binary data"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn config_map_is_mounted_with_text_and_binary_data() {
     let ns = namespace();
     let config_map = json!({
@@ -364,6 +399,7 @@ fn config_map_is_mounted_with_text_and_binary_data() {
 
 /// "Secrets Volume, volume mode default, secret with same name in different namespace"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_with_the_same_name_in_another_namespace_is_ignored() {
     let (ns, other_ns) = (namespace(), namespace());
     Secret.create(&ns, "keys", "own");
@@ -373,6 +409,7 @@ fn secret_with_the_same_name_in_another_namespace_is_ignored() {
 
 /// "Projected Volume, multiple projections"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn projected_volume_combines_several_sources() {
     let ns = namespace();
     ConfigMap.create(&ns, "map", "a");
@@ -389,6 +426,7 @@ fn projected_volume_combines_several_sources() {
 
 /// "EmptyDir Wrapper Volume, Secret and ConfigMap volumes, no conflict"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn secret_and_config_map_do_not_conflict_in_one_pod() {
     let ns = namespace();
     ConfigMap.create(&ns, "map", "a");
@@ -399,6 +437,7 @@ fn secret_and_config_map_do_not_conflict_in_one_pod() {
 
 /// "EmptyDir Wrapper Volume, ConfigMap volumes, no race"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn fifty_config_maps_are_mounted_in_each_of_five_pods() {
     let ns = namespace();
     let name = |number: usize| format!("map-{number}");
@@ -423,6 +462,7 @@ fn read_sub_path(ns: &Namespace, volume: Value, file: &str, path: &str) -> Strin
 
 /// "SubPath: Reading content from a configmap volume."
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_of_a_config_map_is_readable() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
@@ -431,6 +471,7 @@ fn sub_path_of_a_config_map_is_readable() {
 
 /// "SubPath: Reading content from a configmap volume.", where the mountPath is an existing file
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_of_a_config_map_can_be_mounted_over_an_existing_file() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
@@ -439,6 +480,7 @@ fn sub_path_of_a_config_map_can_be_mounted_over_an_existing_file() {
 
 /// "SubPath: Reading content from a secret volume."
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_of_a_secret_is_readable() {
     let ns = namespace();
     Secret.create(&ns, "keys", "value-1");
@@ -447,6 +489,7 @@ fn sub_path_of_a_secret_is_readable() {
 
 /// "SubPath: Reading content from a projected volume."
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_of_a_projected_volume_is_readable() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
@@ -455,6 +498,7 @@ fn sub_path_of_a_projected_volume_is_readable() {
 
 /// "SubPath: Reading content from a downwardAPI volume."
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_of_a_downward_api_volume_is_readable() {
     let item = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
     assert_eq!(read_sub_path(&namespace(), json!({"downwardAPI": {"items": [item]}}), "name", "/new/file"), "p");

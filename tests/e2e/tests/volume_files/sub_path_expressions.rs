@@ -22,6 +22,7 @@ fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
 
 /// "VolumeSubpathEnvExpansion, subpath test writes"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn pod_can_be_deleted_after_its_sub_path_annotation_is_removed() {
     let ns = namespace();
     let mut pod = pod("echo here > /part/file; sleep 3600", &[json!({"emptyDir": {}})]);
@@ -41,18 +42,21 @@ fn pod_can_be_deleted_after_its_sub_path_annotation_is_removed() {
 
 /// "VolumeSubpathEnvExpansion, subpath with absolute path"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn absolute_sub_path_is_rejected() {
     create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": "/tmp"}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath with backticks"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn sub_path_outside_the_volume_is_rejected() {
     create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": ".."}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath ready from failed state"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn container_starts_once_its_sub_path_is_corrected() {
     let ns = namespace();
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['part']"}});

@@ -40,6 +40,7 @@ fn assert_waits_for_bundle(ns: &Namespace, signer: &Signer, source: Value, messa
 
 /// "should be able to mount a single ClusterTrustBundle by name"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_bundle_is_mounted_by_name() {
     let (ns, signer, certificates) = set_up();
     assert_file(&ns, json!({"name": signer.bundle_name("b")}), &certificates[1..2]);
@@ -47,6 +48,7 @@ fn a_bundle_is_mounted_by_name() {
 
 /// "can combine all signer CTBs with an empty label selector"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_empty_selector_combines_all_bundles_of_a_signer() {
     let (ns, signer, certificates) = set_up();
     assert_file(&ns, json!({"signerName": signer.name, "labelSelector": {}}), &certificates);
@@ -54,6 +56,7 @@ fn an_empty_selector_combines_all_bundles_of_a_signer() {
 
 /// "can combine multiple CTBs with signer name and label selector"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_selector_combines_the_matching_bundles() {
     let (ns, signer, certificates) = set_up();
     let selector = json!({"matchExpressions": [{"key": "ca", "operator": "In", "values": ["a", "b"]}]});
@@ -62,6 +65,7 @@ fn a_selector_combines_the_matching_bundles() {
 
 /// "should start if only signer name and explicit label selector matches nothing + optional=true"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_optional_source_may_match_no_bundle() {
     let (ns, signer, _) = set_up();
     let selector = json!({"matchLabels": {"ca": "none"}});
@@ -70,6 +74,7 @@ fn an_optional_source_may_match_no_bundle() {
 
 /// "should start if only signer name and nil label selector + optional=true"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn an_optional_source_without_a_selector_is_empty() {
     let (ns, signer, _) = set_up();
     assert_file(&ns, json!({"signerName": signer.name, "optional": true}), &[]);
@@ -77,6 +82,7 @@ fn an_optional_source_without_a_selector_is_empty() {
 
 /// "should prevent a pod from starting if: sets optional=false and no trust bundle matches query"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_waits_until_a_bundle_matches() {
     let (ns, signer, _) = set_up();
     let source = json!({"signerName": signer.name, "labelSelector": {"matchLabels": {"ca": "late"}}});
@@ -85,6 +91,7 @@ fn a_pod_waits_until_a_bundle_matches() {
 
 /// "should prevent a pod from starting if: sets optional=false and the configured CTB does not exist"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_waits_until_the_named_bundle_exists() {
     let (ns, signer, _) = set_up();
     assert_waits_for_bundle(&ns, &signer, json!({"name": signer.bundle_name("late")}), ":late\" not found");
@@ -92,6 +99,7 @@ fn a_pod_waits_until_the_named_bundle_exists() {
 
 /// "should be able to specify multiple CTB volumes"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_mounts_several_bundle_volumes() {
     let (ns, signer, certificates) = set_up();
     let volumes = [
@@ -105,6 +113,7 @@ fn a_pod_mounts_several_bundle_volumes() {
 
 /// "should be able to mount a big number (>100) of CTBs"
 #[test]
+#[ignore = "needs tests/e2e/run.sh"]
 fn a_pod_mounts_more_than_100_bundles() {
     let ns = namespace();
     let signer = Signer::new(&ns);
