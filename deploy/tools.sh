@@ -37,7 +37,8 @@ download_program() {
   local checksum curl=(curl --fail --silent --show-error --location --connect-timeout 20 --speed-time 60)
   [ ! -x "$2" ] || return 0
   say "downloading $1" >&2
-  { checksum=$("${curl[@]}" "$1.sha256") && "${curl[@]}" --create-dirs --output "$2.partial" "$1"; } ||
+  mkdir -p "${2%/*}"
+  { checksum=$("${curl[@]}" "$1.sha256") && "${curl[@]}" --output "$2.partial" "$1"; } ||
     die_downloading "$1"
   sha256sum --check --status <<<"${checksum:0:64}  $2.partial" ||
     die "cannot use $1: the download does not match its checksum; run this again"
