@@ -422,6 +422,7 @@ impl Agent {
             start_permits: pods::start_permits(),
             sandbox_creations: Default::default(),
             notifiers: Default::default(),
+            exited_ids: Default::default(),
             probe_metrics: self.probe_metrics.clone(),
             sync_loop: self.sync_loop.clone(),
             config: self.config.clone(),

@@ -35,7 +35,7 @@ use kybern_client::transport::Resource;
 use kybern_client::write::Writer;
 use kybern_node_images::pull::ImagePuller;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -115,6 +115,8 @@ pub struct PodContext {
     pub sandbox_creations: SandboxCreations,
     /// Wakes the owning pod's worker when a sandbox or container changes. Keyed by sandbox or container ID.
     pub notifiers: Mutex<HashMap<String, Arc<Notify>>>,
+    /// The IDs in the runtime's exit events. On a busy node, CRI reports these containers as running for seconds more.
+    pub exited_ids: Mutex<HashSet<String>>,
     /// Counts the results of probes.
     pub probe_metrics: Arc<ProbeMetrics>,
     /// Shows whether pods are still being synced.

@@ -239,8 +239,10 @@ impl PodWorkers {
     /// Notifies the worker whose pod owns the exited container with this ID. An empty ID notifies all workers.
     fn notify_worker(&mut self, id: &str) {
         if id.is_empty() {
-            self.notify_all_workers();
-        } else if let Some(notify) = self.context.notifiers.lock().get(id).cloned() {
+            return self.notify_all_workers();
+        }
+        self.context.exited_ids.lock().insert(id.to_owned());
+        if let Some(notify) = self.context.notifiers.lock().get(id).cloned() {
             tokio::spawn(notify_when_ended(self.context.runtime.clone(), id.to_owned(), notify));
         }
     }
@@ -433,6 +435,7 @@ impl PodWorkers {
                 notify.notify_one();
             }
         }
+        self.context.exited_ids.lock().retain(|id| current_states.contains_key(id));
         self.last_states = current_states;
         // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {

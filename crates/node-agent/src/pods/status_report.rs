@@ -57,6 +57,7 @@ impl PodWorker {
             return status::rejected_status(pod, rejection, now);
         }
         let mut flags = self.flags.lock().clone();
+        flags.ready.retain(|id| !self.context.exited_ids.lock().contains(id));
         if observed.has_stale_address() {
             // Services must not use the address any more: another node may give it to another pod.
             flags.ready.clear();

@@ -124,6 +124,7 @@ fn run_node(
         start_permits: pods::start_permits(),
         sandbox_creations: Default::default(),
         notifiers: Default::default(),
+        exited_ids: Default::default(),
         probe_metrics: Default::default(),
         sync_loop: Arc::default(),
         config,

@@ -44,7 +44,7 @@ struct TestNode {
     manifests: watch::Sender<Vec<Object>>,
     pod_cidrs: watch::Sender<Option<kybern_api::net::ClusterCidrs>>,
     commands: mpsc::Sender<Command>,
-    _container_events: mpsc::Sender<ContainerEvent>,
+    container_events: mpsc::Sender<ContainerEvent>,
     dir: TempDir,
     _cancel: DropGuard,
 }
@@ -118,6 +118,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         start_permits: start_permits(),
         sandbox_creations: Default::default(),
         notifiers: Mutex::default(),
+        exited_ids: Mutex::default(),
         probe_metrics: Arc::default(),
         sync_loop: Arc::default(),
         config,
@@ -138,7 +139,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         manifests,
         pod_cidrs,
         commands,
-        _container_events: container_events,
+        container_events,
         dir,
         _cancel: cancel.drop_guard(),
     }

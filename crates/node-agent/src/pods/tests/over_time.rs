@@ -59,3 +59,14 @@ async fn a_container_that_vanishes_without_an_event_is_replaced() {
     node.runtime.state.lock().containers.clear();
     wait_until("it runs again", || !node.running_containers(&uid).is_empty()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_exit_event_counts_before_cri_shows_the_exit() {
+    let node = start_node();
+    let uid = node.create_pod().await;
+    wait_until("the container runs", || !node.running_containers(&uid).is_empty()).await;
+    let id = node.running_containers(&uid).remove(0);
+    node.container_events.send(ContainerEvent { id }).await.unwrap();
+    tokio::time::sleep(RELIST_INTERVAL * 2).await;
+    assert!(!is_ready(&node));
+}
