@@ -3,6 +3,7 @@
 
 Fails if an outcome differs: a phase, a condition, an exit code, or the result of a scenario in kubelet/over_time.py.
 --details also lists all differences in statuses, events and output, many of which depend on timing.
+The scenarios in kubelet/pods.py wait for fixed times, so they need an otherwise idle machine.
 
 Needs root, PyYAML, kubectl, ctr, cc, script(1) and a dynamically linked kubelet, such as conda-forge's.
 """
@@ -29,7 +30,11 @@ from kubelet import lab, over_time
 from kubelet.pods import SCENARIOS
 
 # The scenarios whose outcomes are expected to differ, with the reasons.
-KNOWN = {"host-port": "the reference has no portmap plugin"}
+KNOWN = {
+    "host-port": "the reference has no portmap plugin",
+    "group-only": "containerd 1.6 rejects the kubelet's sandbox, which has a group but no user",
+    "over-size-limit": "the kubelet removes an evicted container before it reports the exit code",
+}
 
 
 class Cluster:
@@ -125,7 +130,7 @@ def normalize(text):
         (r"ns-\d{10}", "NS"),
         (r"(?!1970)\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
         (r"\.\.\d{4}_[\d_.]+", "..DIR"),
-        (r"10\.4[23]\.\d+\.\d+", "IP"),
+        (r"10\.(4[23]|89)\.\d+\.\d+", "IP"),
         (r"kube-api-access-\w+", "TOKEN"),
     ]:
         text = re.sub(pattern, replacement, text)
@@ -188,7 +193,7 @@ def print_details(first, second, pattern):
 
 
 def outcome(result):
-    """Returns the parts of a result that do not depend on timing."""
+    """Returns the parts of a result that decide whether the nodes agree."""
     if "statuses" not in result:
         return result
     status = result["before"]
