@@ -134,7 +134,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "config",
         ],
     ),
-    ("health", &["api", "authn", "client", "manifests", "upgrade"]),
+    ("health", &["api", "authn", "client", "manifests", "scheduler", "upgrade"]),
     (
         "dev-cluster",
         &[

@@ -102,6 +102,10 @@ fn explain_refusal(kind: &str, workload: &Value, event: Option<&Value>) -> Optio
         _ => ("create pods", event.filter(|_| failure_time(workload).is_none())?),
     };
     let message = text(&report["message"]);
+    // A namespace that is being deleted loses its pods before its workloads.
+    if message.ends_with("because it is being terminated") {
+        return None;
+    }
     let (_, remedy) = REFUSAL_REMEDIES.into_iter().find(|(substring, _)| message.contains(substring))?;
     let message = message.split_once(" is forbidden: ").map_or(message, |(_, reason)| reason);
     Some((format!("cannot {action}: {}", truncate_message(message)), remedy.into()))
