@@ -24,7 +24,6 @@ ignored:
   - uid
   - resourceVersion
   - PodScheduled:True
-  - NodeNotReady
   - kubernetes.io/pvc-protection
   - kubernetes.io/pv-protection
 
