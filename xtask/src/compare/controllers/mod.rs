@@ -192,7 +192,7 @@ impl<'a> Runner<'a> {
                 _ => {
                     let recorded = self.recordings.0.get(&scenario.name).and_then(|all| all.get(changes.len()));
                     let recorded = recorded.filter(|recorded| recorded.title == title);
-                    replay(&sessions[0], recorded.context("the scenario has changed; run it with --record")?).await
+                    replay(&sessions[0], recorded.context("this step is not recorded; run with --record")?).await
                 }
             };
             if let Some(difference) = difference {

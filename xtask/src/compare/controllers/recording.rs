@@ -41,6 +41,7 @@ pub(super) struct Recordings(pub(super) BTreeMap<String, Vec<Change>>);
 impl Recordings {
     pub(super) fn read() -> Result<Self> {
         let mut recordings = BTreeMap::new();
+        std::fs::create_dir_all(repository_path(DIRECTORY)).context(DIRECTORY)?;
         for entry in std::fs::read_dir(repository_path(DIRECTORY)).context(DIRECTORY)? {
             for block in std::fs::read_to_string(entry?.path())?.split("\n\n") {
                 let (name, lines) = block.split_once('\n').unwrap_or((block, ""));
