@@ -552,6 +552,7 @@ async fn feed_lists_objects_then_streams_changes() {
 
 /// Runs the real kubectl against the test server, once over WebSocket and once over SPDY.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
     let Some(program) = kybern_prerequisites::require_kubectl() else { return };
     let api_server = serve().await;

@@ -15,6 +15,7 @@ fn node_version() -> Option<u32> {
 }
 
 #[test]
+#[ignore = "needs node"]
 fn the_modules_pass_their_tests() {
     let version = node_version().filter(|version| *version >= MIN_VERSION);
     let Some(_) = require(&format!("Node.js {MIN_VERSION} or newer"), version) else { return };

@@ -81,6 +81,7 @@ impl Fixture {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_keeps_its_files_until_it_is_deleted() {
     let fixture = Fixture::new();
     let (id, target) = (fixture.create("v", None).await.unwrap(), fixture.path("target"));
@@ -107,6 +108,7 @@ async fn a_volume_keeps_its_files_until_it_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn snapshots_and_clones_keep_the_content_from_when_they_were_created() {
     let fixture = Fixture::new();
     let (id, target) = (fixture.create("v", None).await.unwrap(), fixture.path("target"));

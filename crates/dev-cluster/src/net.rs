@@ -214,6 +214,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn hosts_reach_each_other_unless_one_is_disconnected() {
         let mut cluster = Cluster::plan("unettest", 1, 1, &[]).unwrap();
         cluster.subnet = 250;

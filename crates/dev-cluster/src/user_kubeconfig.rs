@@ -231,6 +231,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn other_entries_and_links_are_kept() {
         let (dir, file) = home();
         let original = json!({"clusters": [{"name": "no"}], "users": [{"name": "1e3", "user": {"token": "0123"}}],
@@ -249,6 +250,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn invalid_files_and_files_of_root_are_not_changed() {
         let ((_home, file), roots_dir) = (home(), tempfile::tempdir().unwrap());
         let assert_refused = |text: &str| {

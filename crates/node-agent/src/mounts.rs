@@ -115,6 +115,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_file_system_in_use_stays_mounted() {
         let dir = tempfile::tempdir().unwrap();
         let no_data = None::<&str>;

@@ -88,6 +88,7 @@ async fn check_exec_handler_errors(cri: &CriClient, container: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_survive_containerd_and_the_agent() {
     on_a_node("survive", |paths, cgroup| async move {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
@@ -156,6 +157,7 @@ fn containers_survive_containerd_and_the_agent() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
     on_a_node("content", |paths, _| async move {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
@@ -208,6 +210,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn archives_in_a_directory_are_imported() {
     on_a_node("directory", |paths, _| async move {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
@@ -260,6 +263,7 @@ fn archives_in_a_directory_are_imported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn drop_in_files_are_merged_and_broken_ones_change_nothing() {
     on_a_node("drop-ins", |paths, _| async move {
         let dir = paths.data_dir().join("containerd.d");
@@ -296,6 +300,7 @@ fn drop_in_files_are_merged_and_broken_ones_change_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_unused_containerd_is_stopped() {
     on_a_node("refused", |paths, _| async move {
         let containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");

@@ -178,6 +178,7 @@ fn after_real_time(duration: Duration) -> oneshot::Receiver<()> {
 
 /// Each case makes three attempts, because a retried pull resumes the first pull's downloads and stalls as well.
 #[test]
+#[ignore = "needs root"]
 fn a_stalled_pull_fails_until_the_registry_recovers() {
     on_a_node("hang", |paths, _| async move {
         std::fs::create_dir_all(paths.data_dir()).expect("directory");
@@ -220,6 +221,7 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mirror_receives_rewritten_names_and_its_own_credentials() {
     on_a_node("registries", |paths, _| async move {
         std::fs::create_dir_all(paths.data_dir()).expect("directory");

@@ -173,6 +173,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_changes_by_other_programs_are_reported() {
         let name = format!("kybern-nftw-{}", std::process::id());
         netns::create(&name).unwrap();

@@ -110,6 +110,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_detected_address_is_replaced_once_there_is_a_new_default_route() {
         let new_address = watch_during(true, async |ip, mut is_missing| {
             ip(&format!("addr del {OLD}/24 dev eth0"));
@@ -122,6 +123,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_configured_address_is_missing_until_it_returns() {
         let new_address = watch_during(false, async |ip, mut is_missing| {
             ip(&format!("addr add {NEW}/24 dev eth0"));

@@ -158,6 +158,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn teardown_removes_only_kyberns_links_addresses_and_tables() {
         let network = TestNetwork::new("gone", &["node"]);
         for line in [

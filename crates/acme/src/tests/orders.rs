@@ -7,6 +7,7 @@ use kybern_json::json;
 use std::time::Duration;
 
 #[tokio::test]
+#[ignore = "needs pebble"]
 async fn an_order_survives_an_outage_and_a_lost_leader_and_is_renewed() {
     let Some(mut pebble) = Pebble::new() else { return };
     let mut cluster = Cluster::new(&pebble, "a.test").await;
@@ -31,6 +32,7 @@ async fn an_order_survives_an_outage_and_a_lost_leader_and_is_renewed() {
 }
 
 #[tokio::test]
+#[ignore = "needs pebble"]
 async fn backoff_and_limits_survive_restarts_and_recreated_objects() {
     let Some(mut pebble) = Pebble::new() else { return };
     pebble.start().await;
@@ -57,6 +59,7 @@ async fn backoff_and_limits_survive_restarts_and_recreated_objects() {
 }
 
 #[tokio::test]
+#[ignore = "needs pebble"]
 async fn changed_hosts_get_a_new_certificate_unless_the_user_has_replaced_it() {
     let Some(mut pebble) = Pebble::new() else { return };
     pebble.start().await;

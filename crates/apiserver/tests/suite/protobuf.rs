@@ -161,6 +161,7 @@ impl Authenticator for AdminAuthenticator {
 
 /// Runs the real kubectl binary against a server.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs kubectl"]
 async fn kubectl_commands_that_send_protobuf_succeed() {
     let Some(program) = kybern_prerequisites::require_kubectl() else { return };
     let server = Builder::default().authenticator(Arc::new(AdminAuthenticator)).start().await;

@@ -448,6 +448,7 @@ mod tests {
 
     /// Files in a PersistentVolume must not get the pod evicted.
     #[test]
+    #[ignore = "needs root"]
     fn mounted_volumes_do_not_count_towards_the_pods_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());

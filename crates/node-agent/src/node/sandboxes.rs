@@ -130,6 +130,7 @@ mod tests {
 
     /// The test's own network namespace stands in for the pod's.
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn the_traffic_of_running_sandboxes_is_read() {
         let fake = FakeRuntime::default();
         let config = pb::PodSandboxConfig {

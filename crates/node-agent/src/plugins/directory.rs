@@ -167,6 +167,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_directory_created_by_kybern_is_mounted_once_and_can_be_removed() {
         let (dir, paths) = private_node_dirs();
         let kubelet_dir = paths.kubelet_dir();
@@ -194,6 +195,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_directory_of_another_kubelet_is_not_removed() {
         let (dir, paths) = private_node_dirs();
         let kubelet_dir = paths.kubelet_dir();

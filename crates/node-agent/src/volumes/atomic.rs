@@ -153,6 +153,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn directories_belong_to_the_fs_group() {
         use std::os::unix::fs::MetadataExt;
         let dir = tempfile::tempdir().unwrap();

@@ -71,6 +71,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_volume_in_memory_is_mounted_again_after_a_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let cache = dir.path().join("cache");

@@ -172,6 +172,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn volumes_are_exposed_once_and_removing_them_keeps_their_files() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
@@ -198,6 +199,7 @@ mod tests {
     /// An upgraded agent exposes the volumes of pods that are already running, and their file server may be unreachable
     /// by then.
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn exposing_a_remote_volume_uses_at_most_one_thread() {
         let dir = tempfile::tempdir().unwrap();
         let [volume, path] = ["volume", "mount-point"].map(|name| dir.path().join(name));
@@ -216,6 +218,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn stale_volumes_are_removed_only_from_kyberns_own_directory() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));

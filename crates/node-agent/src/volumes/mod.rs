@@ -230,6 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn a_pod_leaves_nothing_on_the_node() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
@@ -251,6 +252,7 @@ mod tests {
 
     /// A thread may still be mounting the volume when the pod is removed.
     #[test]
+    #[ignore = "needs root"]
     fn the_files_of_a_volume_that_is_mounted_late_are_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
@@ -267,6 +269,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn memory_file_systems_are_not_swapped() {
         let dir = tempfile::tempdir().unwrap();
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();

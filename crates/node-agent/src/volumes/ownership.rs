@@ -166,6 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn only_the_first_pods_fs_group_is_applied_to_a_shared_volume() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside, pods) = (dir.path().join("v"), dir.path().join("outside"), dir.path().join("pods"));
@@ -206,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_interrupted_group_change_is_repeated() {
         let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         std::fs::write(dir.path().join("file"), "").unwrap();
@@ -217,6 +219,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_incomplete_directory_is_created_again() {
         let dir = tempfile::tempdir().unwrap();
         let shared_dir = dir.path().join("v");
@@ -230,6 +233,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_entry_that_is_replaced_with_a_link_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside) = (dir.path().join("v"), dir.path().join("outside"));

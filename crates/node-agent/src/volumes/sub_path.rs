@@ -154,6 +154,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
+    #[ignore = "needs root"]
     fn a_sub_path_is_mounted_and_links_cannot_escape() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, root) = (dir.path().join("v"), dir.path().join("sub-paths"));

@@ -42,6 +42,7 @@ async fn delete_pods(api: &FakeApi, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_panic_in_one_pods_task_does_not_affect_other_pods() {
     on_a_node("panic", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -59,6 +60,7 @@ fn a_panic_in_one_pods_task_does_not_affect_other_pods() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_deleted_during_startup_starts_no_containers() {
     on_a_node("deleted", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -81,6 +83,7 @@ fn a_pod_deleted_during_startup_starts_no_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
     on_a_node("stuck", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -107,6 +110,7 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsupported_pods_stay_pending_or_are_rejected() {
     on_a_node("refused", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -169,6 +173,7 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pull_error_stays_in_the_status_during_retries() {
     on_a_node("pull", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -201,6 +206,7 @@ fn a_pull_error_stays_in_the_status_during_retries() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_survive_an_unavailable_runtime() {
     on_a_node("away", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -244,6 +250,7 @@ fn containers_survive_an_unavailable_runtime() {
 
 /// containerd is killed, then it hangs, and then it is not running when the agent restarts.
 #[test]
+#[ignore = "needs root"]
 fn containers_survive_failures_of_containerd() {
     on_a_node("restart", |paths, cgroup| async move {
         use nix::sys::signal::{Signal, kill};
@@ -288,6 +295,7 @@ fn containers_survive_failures_of_containerd() {
 
 /// If one of a sandbox's containers is missing, containerd fails to remove the sandbox and returns "not found".
 #[test]
+#[ignore = "needs root"]
 fn a_pod_is_deleted_even_if_the_runtime_has_lost_a_container() {
     on_a_node("lost", |paths, cgroup| async move {
         let api = FakeApi::new();

@@ -172,6 +172,7 @@ fn is_ready(pod: &Value) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pod_runs_survives_an_agent_restart_and_is_removed() {
     on_a_node("pod", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -258,6 +259,7 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn static_pods_run_without_the_api_and_have_mirror_pods() {
     on_a_node("static", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -301,6 +303,7 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_that_the_node_terminates_fails_with_the_given_reason() {
     on_a_node("ordered", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -323,6 +326,7 @@ fn a_pod_that_the_node_terminates_fails_with_the_given_reason() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn exits_restarts_and_invalid_pods_are_reported() {
     on_a_node("ends", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -392,6 +396,7 @@ fn container(name: &str, script: &str, extra_fields: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sidecars_ephemeral_containers_and_resizes_work() {
     on_a_node("roles", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -458,6 +463,7 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_hooks_and_security_contexts_work() {
     on_a_node("probes", |paths, cgroup| async move {
         let api = FakeApi::new();
@@ -515,6 +521,7 @@ fn probes_hooks_and_security_contexts_work() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
     on_a_node("fake", |paths, cgroup| async move {
         let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
@@ -565,6 +572,7 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pod_can_have_its_own_user_namespace() {
     on_a_node("users", |paths, cgroup| async move {
         let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
@@ -589,6 +597,7 @@ fn pod_can_have_its_own_user_namespace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn conditions_set_by_others_are_kept() {
     on_a_node("gates", |paths, cgroup| async move {
         let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));

@@ -4,6 +4,7 @@ use super::*;
 
 /// The messages stay in the status after the pod has terminated and after an agent restart.
 #[test]
+#[ignore = "needs root"]
 fn termination_messages_stay_in_the_status() {
     on_a_node("messages", |paths, cgroup| async move {
         let api = FakeApi::new();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 #[test]
+#[ignore = "needs root"]
 fn config_map_volumes_are_read_only_and_updated_independently() {
     on_a_node("volumes", |paths, cgroup| async move {
         let api = FakeApi::new();

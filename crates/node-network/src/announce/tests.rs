@@ -146,6 +146,7 @@ fn wait_for_owner(network: &TestNetwork, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn address_has_one_owner_and_fails_over_to_the_next_node() {
     let network = TestNetwork::new("lb", &["switch", "a", "b", "c", "client"]);
     network.run_ip("switch", "link add bridge0 type bridge");

@@ -250,6 +250,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_full_disk_does_not_leak_addresses() {
         let dir = scratch_dir("full");
         std::fs::create_dir_all(&dir).unwrap();

@@ -236,6 +236,7 @@ fn firewalls_that_drop_unknown_traffic_are_detected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_nft_error_is_returned() {
     let test_network = TestNetwork::new("nft", &["node"]);
     let listing =
@@ -245,6 +246,7 @@ fn an_nft_error_is_returned() {
 
 /// Both variants of iptables may have rules at the same time, and each shows only its own.
 #[test]
+#[ignore = "needs root"]
 fn iptables_legacy_rules_are_supported() {
     let test_network = TestNetwork::new("legacy", &["node"]);
     let sh = |line: &'static str| {

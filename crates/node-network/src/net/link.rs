@@ -486,6 +486,7 @@ mod tests {
     use crate::net::netns;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bridge_keeps_its_mac_when_ports_are_added() {
         let name = format!("kybern-ub-{}", std::process::id());
         netns::create(&name).unwrap();
@@ -504,6 +505,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn links_are_created_and_connected_in_a_private_namespace() {
         let name = format!("kybern-ul-{}", std::process::id());
         netns::create(&name).unwrap();

@@ -129,6 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_namespace_is_created_entered_and_removed() {
         let name = format!("kybern-ut-{}", std::process::id());
         create(&name).unwrap();
@@ -143,6 +144,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_namespace_can_be_removed_after_ip_netns_add() {
         let ip = |verb: &str| {
             let status = std::process::Command::new("ip").args(["netns", verb, "theirs"]).status()?;

@@ -75,6 +75,7 @@ mod tests {
 
     /// Checks the result with `tc qdisc show`.
     #[test]
+    #[ignore = "needs root"]
     fn rate_limit_installs_a_tbf_qdisc() {
         let test_network = TestNetwork::new("shape", &["one"]);
         test_network.run_ip("one", "link add v0 type veth peer name v1");

@@ -72,6 +72,7 @@ async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_namespace_answers_checks_and_is_removed() {
     let node = format!("kybern-nc-{}", std::process::id());
     netns::create(&node).unwrap();
@@ -85,6 +86,7 @@ fn a_namespace_answers_checks_and_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_restarted_agent_removes_the_namespace_left_by_an_interrupted_check() {
     let node = format!("kybern-ni-{}", std::process::id());
     netns::create(&node).unwrap();
@@ -108,6 +110,7 @@ fn a_restarted_agent_removes_the_namespace_left_by_an_interrupted_check() {
 
 /// The suggested command makes the firewall accept the blocked traffic.
 #[test]
+#[ignore = "needs root"]
 fn a_blocking_firewall_is_reported_with_a_working_remedy() {
     let node = format!("kybern-fw-{}", std::process::id());
     netns::create(&node).unwrap();

@@ -83,6 +83,7 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_follow_the_addresses_and_are_restored_after_a_flush() {
     let name = format!("kybern-enf-{}", std::process::id());
     netns::create(&name).unwrap();
@@ -95,6 +96,7 @@ fn rules_follow_the_addresses_and_are_restored_after_a_flush() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_from_an_earlier_run_are_kept_unless_the_pod_cidr_changes() {
     let name = format!("kybern-enl-{}", std::process::id());
     netns::create(&name).unwrap();

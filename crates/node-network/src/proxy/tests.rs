@@ -51,6 +51,7 @@ fn list_rules() -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_accepts_all_transactions_and_matches_the_model() {
     let listings = run_scenario("nft", |mut recorder| async move {
         recorder.proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
@@ -100,6 +101,7 @@ fn pod(port: u16, host_ip: &str) -> kybern_api::object::Object {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn affinity_source_ranges_host_ports_and_conflicts_are_handled() {
     let listings = run_scenario("nft2", |mut recorder| async move {
         recorder
@@ -174,6 +176,7 @@ fn write_rules(test_network: &TestNetwork, external_ips: &[&str], policy: &str) 
 
 /// The external traffic policy determines the source address that the pod sees.
 #[test]
+#[ignore = "needs root"]
 fn packets_to_an_external_ip_reach_the_pod() {
     let (test_network, listener) = three_hosts("ext");
     let external = SocketAddr::from(([192, 0, 2, 10], 80));
@@ -189,6 +192,7 @@ fn packets_to_an_external_ip_reach_the_pod() {
 /// The connection's first packet is sent while there are no rules, so it is not translated by DNAT. Without the
 /// conntrack cleanup, its retransmissions would not be translated either.
 #[test]
+#[ignore = "needs root"]
 fn connection_opened_before_the_rules_existed_is_established() {
     let (test_network, _listener) = three_hosts("gap");
     // As on a real node, other rules track connections, and there is a default route.
@@ -211,6 +215,7 @@ fn connection_opened_before_the_rules_existed_is_established() {
 
 /// A client that is sending its first packet ignores ICMP errors, so a TCP reset is needed.
 #[test]
+#[ignore = "needs root"]
 fn a_service_without_endpoints_resets_connections() {
     let (test_network, _listener) = three_hosts("refuse");
     test_network.run_ip("n", "route add default via 10.42.1.2");
@@ -233,6 +238,7 @@ fn a_service_without_endpoints_resets_connections() {
 
 /// Otherwise, the packets would reach a program on the node, or be forwarded to the node's gateway.
 #[test]
+#[ignore = "needs root"]
 fn external_addresses_and_node_ports_without_endpoints_reset_connections() {
     let (test_network, _listener) = three_hosts("unserved");
     test_network.run_ip("n", "route add default via 10.42.1.2");
@@ -260,6 +266,7 @@ fn external_addresses_and_node_ports_without_endpoints_reset_connections() {
 
 /// The node has the cluster's DNS address on its loopback link, but host ports do not apply to it.
 #[test]
+#[ignore = "needs root"]
 fn host_port_53_does_not_affect_cluster_dns() {
     let (test_network, _pod_listener) = three_hosts("dns53");
     test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
@@ -281,6 +288,7 @@ fn host_port_53_does_not_affect_cluster_dns() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_network_endpoint_sees_its_own_nodes_address() {
     let (test_network, _pod_listener) = three_hosts("hostnet");
     test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
@@ -298,6 +306,7 @@ fn a_host_network_endpoint_sees_its_own_nodes_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn masquerading_uses_the_nodes_current_pod_cidr() {
     let listings = run_scenario("pod-cidr", |mut recorder| async move {
         recorder.step().await?;
@@ -309,6 +318,7 @@ fn masquerading_uses_the_nodes_current_pod_cidr() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_another_proxy_pods_are_masqueraded_and_no_service_is_rejected() {
     let listings = run_scenario("other-proxy", |mut recorder| async move {
         recorder.step().await?;

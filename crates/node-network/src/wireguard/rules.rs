@@ -60,6 +60,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
+    #[ignore = "needs root"]
     fn pod_traffic_outside_wireguard_is_dropped_in_both_directions() {
         let network = TestNetwork::new("clear", &["node", "peer"]);
         network.connect("node", "10.42.1.1/15", "peer", "eth0");

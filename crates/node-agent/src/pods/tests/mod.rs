@@ -357,6 +357,7 @@ fn is_opening_volume() -> bool {
 /// This test does not pause Tokio's clock, because a paused clock does not advance while a blocking thread waits for
 /// the volume.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_whose_volume_hangs_is_evicted() {
     let (node, mut test_pod) = (start_node(), pod());
     let volume = node.dir.path().join("volume");

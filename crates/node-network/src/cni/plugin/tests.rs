@@ -22,6 +22,7 @@ fn cmd_args(id: &str, netns: &str) -> CmdArgs {
 /// Attaches two pods to a bridge in a network namespace that represents the node. One pod listens, and both pods must
 /// be able to connect to it.
 #[test]
+#[ignore = "needs root"]
 fn attached_pods_reach_each_other() {
     let pid = std::process::id();
     let namespaces = [format!("kybern-cn-{pid}"), format!("kybern-ca-{pid}"), format!("kybern-cb-{pid}")];
@@ -71,6 +72,7 @@ fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<IpAddr> {
 
 /// The limits are given in the format in which the runtime passes the pod's annotations.
 #[test]
+#[ignore = "needs root"]
 fn a_pods_bandwidth_is_limited_in_both_directions() {
     let test_network = TestNetwork::new("bandwidth", &["node", "pod"]);
     let dir = tempfile::tempdir().unwrap();
@@ -107,6 +109,7 @@ fn results_have_the_format_of_the_requested_version() {
 
 /// Also covers STATUS. Unlike ADD, GC and STATUS need no container in the environment variables.
 #[test]
+#[ignore = "needs root"]
 fn gc_removes_unused_attachments() {
     let test_network = TestNetwork::new("gc", &["node"]);
     let dir = tempfile::tempdir().unwrap();
@@ -154,6 +157,7 @@ fn host_link_names_fit_15_bytes_and_differ_by_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_bridge_loses_the_gateways_of_an_earlier_pod_cidr() {
     let network = TestNetwork::new("bridge", &["node"]);
     let addresses = netns::run_in_async(&netns::path(&network.namespace("node")), || async {

@@ -104,11 +104,13 @@ fn check_pods_reach_each_other(tag: &str, backend: Backend) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_reach_each_other_through_vxlan() {
     check_pods_reach_each_other("x", Backend::Vxlan);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_reach_each_other_through_plain_routes() {
     check_pods_reach_each_other("g", Backend::HostGw);
 }
@@ -116,6 +118,7 @@ fn pods_reach_each_other_through_plain_routes() {
 /// After a restart, the agent may have to wait a long time for a server to respond. Until then, the routes from its
 /// previous run stay in use.
 #[test]
+#[ignore = "needs root"]
 fn pods_reach_other_nodes_while_the_agent_restarts() {
     let namespaces = two_nodes("s");
     let (targets, listeners) = listen(&namespaces[1]);
@@ -218,11 +221,13 @@ fn check_route_repair(tag: &str, backend: Backend) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn lost_vxlan_routes_are_restored() {
     check_route_repair("rx", Backend::Vxlan);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn lost_host_gw_routes_are_restored() {
     check_route_repair("rg", Backend::HostGw);
 }

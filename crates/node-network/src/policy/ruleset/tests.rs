@@ -130,6 +130,7 @@ fn apply(network: &TestNetwork, text: String) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_apply_to_new_and_existing_connections() {
     use std::io::{Read, Write};
     let node = node_with_two_pods();
@@ -222,6 +223,7 @@ fn rules_apply_to_new_and_existing_connections() {
 /// Repeats the previous test with IPv6. Also checks that forged packets and forged neighbour advertisements are
 /// dropped.
 #[test]
+#[ignore = "needs root"]
 fn packets_over_ipv6_follow_the_same_rules() {
     let node = node_with_two_pods();
     let [gateway, a, b, forged_ip]: [IpAddr; 4] =

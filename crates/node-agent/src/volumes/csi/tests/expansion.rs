@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_size() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -20,6 +21,7 @@ async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_s
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shared_volume_that_grew_while_the_agent_was_down_is_expanded() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -40,6 +42,7 @@ async fn a_shared_volume_that_grew_while_the_agent_was_down_is_expanded() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_checks_its_mounted_volume_again_when_the_driver_registers() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -56,6 +59,7 @@ async fn a_pod_checks_its_mounted_volume_again_when_the_driver_registers() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_expansion_error_is_reported_in_the_claim_status() {
     for (code, state) in [(Code::FailedPrecondition, Value::Null), (Code::OutOfRange, json!("NodeResizeInfeasible"))] {
         let node = TestNode::start(json!({ "attachRequired": false })).await;

@@ -12,6 +12,7 @@ fn mount_late(node: &TestNode, target: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_driver_releases_a_volume_after_a_reboot() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -28,6 +29,7 @@ async fn the_driver_releases_a_volume_after_a_reboot() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_late_mount_for_a_removed_pod_is_unmounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -45,6 +47,7 @@ async fn a_late_mount_for_a_removed_pod_is_unmounted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_late_mount_is_unmounted_even_if_the_agent_restarts_first() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -65,6 +68,7 @@ async fn a_late_mount_is_unmounted_even_if_the_agent_restarts_first() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_force_detached_volume_is_staged_again() {
     let node = TestNode::start(json!({})).await;
     node.register().await;

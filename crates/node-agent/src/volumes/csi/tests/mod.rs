@@ -273,6 +273,7 @@ fn pod_with_claim(uid: &str, claim: &str) -> Pod {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
@@ -303,6 +304,7 @@ async fn a_volume_is_attached_staged_published_and_cleaned_up() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restarted_agent_restores_its_mounts() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -332,6 +334,7 @@ async fn a_restarted_agent_restores_its_mounts() {
 
 /// After a reboot, the device number in a device file may belong to a different disk.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restarted_agent_does_not_trust_a_device_file() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -358,6 +361,7 @@ async fn a_migrated_in_tree_volume_needs_its_csi_driver() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn failed_steps_are_retried_and_a_failed_publish_stages_again() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -375,6 +379,7 @@ async fn failed_steps_are_retried_and_a_failed_publish_stages_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn sub_paths_are_unmounted_before_their_volume() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -389,6 +394,7 @@ async fn sub_paths_are_unmounted_before_their_volume() {
 
 /// Uses a raw block volume whose driver does not stage volumes.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shutdown_waits_until_volumes_are_unmounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.driver.state.send_modify(|state| state.publishes_only = true);
@@ -407,6 +413,7 @@ async fn a_shutdown_waits_until_volumes_are_unmounted() {
 
 /// If the volume were not staged again, the pod would get the empty staging directory instead.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -422,6 +429,7 @@ async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_is_unstaged_even_if_the_disk_is_full() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -435,6 +443,7 @@ async fn a_volume_is_unstaged_even_if_the_disk_is_full() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_hanging_call_delays_only_its_volume() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -447,6 +456,7 @@ async fn a_hanging_call_delays_only_its_volume() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() {
     let node = TestNode::start(json!({
         "volumeLifecycleModes": ["Ephemeral"], "podInfoOnMount": true, "requiresRepublish": true,
@@ -482,6 +492,7 @@ async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() 
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_one_republish_runs_at_a_time() {
     let node = TestNode::start(json!({ "volumeLifecycleModes": ["Ephemeral"], "requiresRepublish": true })).await;
     node.register().await;
@@ -500,6 +511,7 @@ async fn only_one_republish_runs_at_a_time() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn file_systems_grow_with_their_volumes() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -522,6 +534,7 @@ async fn file_systems_grow_with_their_volumes() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_that_cannot_be_expanded_is_still_mounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
@@ -536,6 +549,7 @@ async fn a_volume_that_cannot_be_expanded_is_still_mounted() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn volume_usage_is_in_the_node_statistics() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;

@@ -82,11 +82,13 @@ async fn check_fault(fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn no_acknowledged_write_is_lost_in_a_power_loss() {
     check_fault(Fault::PowerLossOfMajority).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn an_isolated_leader_breaks_no_guarantee() {
     check_fault(Fault::LeaderIsolated).await;
 }
