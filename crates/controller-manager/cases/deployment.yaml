@@ -287,3 +287,9 @@ cases:
     with:
       Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "last"}}}
     want: []
+  - name: another notation of a quantity starts no rollout
+    key: shop/web
+    with:
+      Deployment web: {spec: {template: {spec: {containers: [{name: c, image: "web:2", resources: {requests: {memory: "1073741824"}}}]}}}}
+      ReplicaSet web-new: {spec: {template: {spec: {containers: [{name: c, image: "web:2", resources: {requests: {memory: 1Gi}}}]}}}}
+    want: []

@@ -104,3 +104,16 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: j, namespace: shop, uid: j, labels: {app: web}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: j, uid: jj, controller: true}]}}
     want: []
+  - name: a StatefulSet counts its own replicas, whoever controls it
+    key: shop/web
+    without: [Pod b, Pod c]
+    with:
+      PodDisruptionBudget web: {spec: {minAvailable: null, maxUnavailable: 1}}
+      Pod a: {metadata: {ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: s, controller: true}]}}
+    objects:
+      - {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db, namespace: shop, uid: s, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: web, uid: d, controller: true}]}, spec: {replicas: 7}}
+    want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {expectedPods: 7}}}]
+  - name: a budget that is being deleted stays current
+    key: shop/web
+    with: {PodDisruptionBudget web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
+    want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {disruptionsAllowed: 1}}}]

@@ -105,3 +105,7 @@ cases:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: wrong, uid: c}]}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want: [{require-absent: configmaps shop wrong c}, {delete: pods shop p}]
+  - name: an owner in a version that is not served keeps the object
+    key: /v1/pods shop/p
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: apps/v1beta2, kind: ReplicaSet, name: r, uid: r}]}}]
+    want: []

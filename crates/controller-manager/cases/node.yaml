@@ -223,3 +223,15 @@ cases:
     objects:
       - {kind: Node, metadata: {name: n0, uid: n0}, spec: {}, status: *not-ready}
     want: [{patch: nodes n1, with: {spec: {taints: [{effect: NoSchedule}, {effect: NoExecute}]}}}, {requeue: 40}]
+  - name: a node that is being deleted is still monitored
+    key: n1
+    at: 51
+    with: {Node n1: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
+    want: [*lease, {patch: nodes n1 /status}, {event: "Normal NodeNotReady: Node n1 status is now: NodeNotReady"}]
+  - name: the toleration of a pod that names its node starts at its creation
+    key: n1
+    at: 20
+    with: {Node n1: {spec: {taints: [{key: own, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, creationTimestamp: "2030-01-01T00:00:10Z"}, spec: {nodeName: n1, tolerations: [{key: own, operator: Exists, tolerationSeconds: 15}]}}
+    want: [{requeue: 5}]

@@ -451,3 +451,10 @@ cases:
       - groups:
           - - {create: persistentvolumeclaims shop, object: {metadata: {name: data-web-2}}}
             - {create: pods shop, object: {metadata: {name: web-2}}}
+  - name: a new claim gets the controller in its template instead of the set
+    key: shop/web
+    without: [Pod web-0, Pod web-1, Pod web-2]
+    with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}, volumeClaimTemplates: [{metadata: {name: data, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: c, uid: c, controller: true}]}, spec: {}}]}}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - groups: [[{create: persistentvolumeclaims shop, object: {metadata: {ownerReferences: [{uid: c}]}}}, {create: pods shop}]]

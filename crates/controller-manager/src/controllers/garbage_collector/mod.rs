@@ -96,6 +96,23 @@ mod tests {
     use kybern_json::json;
 
     #[test]
+    fn a_removed_kind_loses_only_its_older_dependents_and_only_if_it_was_empty() {
+        let mut widgets = kybern_api::kinds::by_kind("", "ConfigMap").expect("a kind").clone();
+        widgets.group = "example.com".into();
+        let previous = ServedKinds::new(vec![Arc::new(widgets)].into(), Arc::default());
+        let owners = json!([{"apiVersion": "example.com/v1", "kind": "ConfigMap", "name": "a", "uid": "a"}]);
+        let metadata = json!({"name": "b", "namespace": "shop", "ownerReferences": owners,
+            "creationTimestamp": "1970-01-01T00:01:00Z"});
+        let view = View::new(sources(&previous, &[json!({"kind": "ConfigMap", "metadata": metadata})]));
+        let dependent = &view.get::<ConfigMap>("shop", "b").expect("the dependent").object.metadata;
+        for (removed_at, was_empty, is_collected) in [(90, true, true), (30, true, false), (90, false, false)] {
+            let kinds = ServedKinds::default().with_removed(&previous, removed_at, |_| was_empty);
+            let state = graph::owner_state(&kinds, &view, &dependent.owner_references[0], dependent);
+            assert_eq!(matches!(state, graph::OwnerState::DefinitionDeleted(_)), is_collected, "{removed_at}");
+        }
+    }
+
+    #[test]
     fn dependents_are_reconciled_when_a_terminating_owner_switches_to_foreground_deletion() {
         let owner = |finalizer: &str| {
             let metadata = json!({"name": "a", "namespace": "shop", "uid": "a", "finalizers": [finalizer],

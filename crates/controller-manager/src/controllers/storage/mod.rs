@@ -148,6 +148,16 @@ mod tests {
     use crate::kinds::ServedKinds;
 
     #[test]
+    fn a_volume_is_reconciled_when_its_unbound_claim_is_deleted() {
+        let metadata = json!({"name": "data", "namespace": "shop", "uid": "c"});
+        let claim = json!({"kind": "PersistentVolumeClaim", "metadata": metadata, "spec": {}});
+        let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {"claimRef": metadata}});
+        let view = View::new(crate::cases::sources(&ServedKinds::default(), &[claim, volume]));
+        let delta = Delta { old: view.get::<PersistentVolumeClaim>("shop", "data").cloned(), new: None };
+        assert_eq!(keys_for_claim(&delta, &view), [Key::new("shop", "data"), volume_key("v")]);
+    }
+
+    #[test]
     fn a_lost_claim_is_reconciled_when_its_volume_is_created_again() {
         let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
         let metadata = json!({"name": "data", "namespace": "shop", "annotations": annotations});
