@@ -36,6 +36,7 @@ pebble=${helpers[-1]}
 for entry in "shop $node1" "private $node2" "gateway $node2" "set $node1" "pool $pool"; do
   set_dns "${entry% *}.test" "${entry#* }"
 done
+# shellcheck disable=SC2119
 configure_acme
 
 say "the leader is killed during an order, and the next one completes it"

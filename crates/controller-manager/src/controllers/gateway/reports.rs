@@ -80,11 +80,6 @@ pub(super) fn plan_statuses(
             patch: json!({"metadata": {"resourceVersion": item.object.revision.to_string()}, "status": status}),
         });
     });
-    // A failure ends a batch. Retries start elsewhere, so that one object cannot hold up all that follow it.
-    if context.failure.is_some() && !patches.is_empty() {
-        let start = context.steady_now.subsec_microsecond().unsigned_abs() as usize % patches.len();
-        patches.rotate_left(start);
-    }
     plan.add_batch(patches);
     plan
 }
