@@ -17,5 +17,10 @@ run_program() {
 }
 
 list=$(build_test_programs --tests | grep -v $'\ttests/e2e$' | sort -t $'\t' -k 2)
-mapfile -t programs <<<"$list"
-run_side_by_side 2 run_program "${programs[@]}"
+# The store's simulation uses all cores, and its fault tests prove nothing if they get too few writes done.
+mapfile -t alone < <(grep /kybern_raftstore- <<<"$list")
+mapfile -t others < <(grep -v /kybern_raftstore- <<<"$list")
+status=0
+run_side_by_side 2 run_program "${others[@]}" || status=1
+run_side_by_side 1 run_program "${alone[@]}" || status=1
+exit $status
