@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(helm.uninstall(&release.id()).await.unwrap_err().to_string(), "helm: no");
         let release = ChartRelease { take_ownership: true, force_conflicts: true, ..release };
         for (version, flags) in [("v3.19.0", ""), ("v4.2.0", " --server-side=true --force-conflicts")] {
-            write_program(&program, &format!("#!/bin/sh\necho {version}\necho \"$*\" >\"$0.log\"\n")).unwrap();
+            write_program(&program, format!("#!/bin/sh\necho {version}\necho \"$*\" >\"$0.log\"\n")).unwrap();
             helm.install(&release).await.unwrap();
             let log = std::fs::read_to_string(dir.path().join("helm.log")).unwrap();
             assert!(log.ends_with(&format!("--take-ownership{flags} -- web -x\n")), "{log}");
