@@ -29,6 +29,9 @@ const IMAGE_REMEDIES: [(&str, &str); 7] = [
     ("", "check whether the node reaches the registry"),
 ];
 
+/// The event has a remedy too, but any user with `edit` can write events.
+const MISSING_FILES_REMEDY: &str = "mount the disk with the volume's files, or restore them";
+
 /// The state of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PodState {
@@ -122,11 +125,11 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if let Some(pod_state) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
         return pod_state;
     }
-    // The node's message ends with the remedy. The event outlives the problem, so running pods ignore it.
+    // The event outlives the problem, so running pods ignore it.
     let is_waiting = statuses.into_iter().flatten().all(|status| status["state"]["running"].is_null());
     let warning = state.last_warning(pod).filter(|text| is_waiting && text.contains("the volume's files are missing"));
-    if let Some((cause, remedy)) = warning.and_then(|warning| warning.rsplit_once("; ")) {
-        return failing(format!("cannot start: {}", truncate_message(cause)), truncate_message(remedy));
+    if let Some((cause, _)) = warning.and_then(|warning| warning.rsplit_once("; ")) {
+        return failing(format!("cannot start: {}", truncate_message(cause)), MISSING_FILES_REMEDY);
     }
     if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD) {
         return PodState::Starting;
@@ -316,7 +319,7 @@ mod tests {
         let mut state = state();
         let event = json!({"involvedObject": {"uid": "u"}, "message": "the volume's files are missing; restore them"});
         state.objects.insert("events", vec![event]);
-        let expected = failing("cannot start: the volume's files are missing", "restore them");
+        let expected = failing("cannot start: the volume's files are missing", MISSING_FILES_REMEDY);
         assert_eq!(check_pod(&json!({"metadata": {"uid": "u"}}), &state), expected);
     }
 }
