@@ -159,7 +159,15 @@ fn every_default_object_is_complete_and_unique() {
 fn every_resource_named_in_a_default_role_exists() {
     // Names that are not in the table of built-in kinds: `extensions`, a removed group that roles still list for old
     // clients, groups and resources whose objects are not stored, and the custom kinds of Gateway API.
-    let exceptions = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP, "gateway.networking.k8s.io"];
+    // Kubernetes grants `leasecandidates` although it does not serve them by default.
+    let exceptions = [
+        "extensions",
+        "leasecandidates",
+        "signers",
+        "users",
+        kybern_api::kinds::metrics::GROUP,
+        "gateway.networking.k8s.io",
+    ];
     for object in objects(&[]) {
         for rule in rules_of(&object) {
             for group in rule.api_groups.iter().filter(|g| *g != "*" && !exceptions.contains(&g.as_str())) {
