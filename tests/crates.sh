@@ -17,9 +17,10 @@ run_program() {
 }
 
 list=$(build_test_programs --tests | grep -v $'\ttests/e2e$' | sort -t $'\t' -k 2)
-# The store's simulation uses all cores, and its fault tests prove nothing if they get too few writes done.
-mapfile -t alone < <(grep /kybern_raftstore- <<<"$list")
-mapfile -t others < <(grep -v /kybern_raftstore- <<<"$list")
+# These use all cores. With fewer, the API server times out, and the store's fault tests complete too few writes.
+busy='/kybern_raftstore-|/apiserver-|/suite-.*crates/apiserver$'
+mapfile -t alone < <(grep -E "$busy" <<<"$list")
+mapfile -t others < <(grep -vE "$busy" <<<"$list")
 status=0
 run_side_by_side 2 run_program "${others[@]}" || status=1
 run_side_by_side 1 run_program "${alone[@]}" || status=1

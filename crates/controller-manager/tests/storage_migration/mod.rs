@@ -52,7 +52,12 @@ fn rejecting_transports(cluster: &Cluster, reason: Reason) -> TransportFactory {
 }
 
 async fn call(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {
-    let response = cluster.server.call(method, path, body).await;
+    // The controllers share the server's thread, so the server may ask for a retry while they start.
+    let response = wait_until("the server", async || {
+        let response = cluster.server.call(method, path, body).await;
+        if response.json()["reason"] == "ServerTimeout" { Err(response.json()) } else { Ok(response) }
+    })
+    .await;
     assert!(response.code < 300, "{method} {path}: {}", response.text());
     response.json()
 }
