@@ -24,4 +24,4 @@ mapfile -t others < <(grep -vE "$busy" <<<"$list")
 status=0
 run_side_by_side 2 run_program "${others[@]}" || status=1
 run_side_by_side 1 run_program "${alone[@]}" || status=1
-exit $status
+[ $status = 0 ]
