@@ -30,7 +30,7 @@ struct Route {
     pattern: Pattern,
     shared_prefix: Option<Vec<u8>>,
     protection: Protection,
-    /// True if a later route with access rules takes precedence, because nginx would not have this route.
+    /// True if a later route with access rules takes precedence.
     is_tentative: bool,
     target: Option<Arc<Target>>,
 }
@@ -194,9 +194,16 @@ impl HostBuilder<'_, '_> {
                 if is_owner && ingress.settings.ssl_passthrough && result.passthrough.is_none() {
                     result.passthrough.clone_from(&target);
                 }
-                routes.extend(
-                    patterns.into_iter().map(|(order, pattern)| (order, route(order, pattern, target.clone()))),
-                );
+                // A public `/pub` must not open `/public` below a protected `/`.
+                let yields_to_protected = !own && others && !ingress.asks_for_regex(path);
+                for (order, pattern) in patterns {
+                    let mut entry = route(order, pattern, target.clone());
+                    if let Some(strict) = strict_part(&entry.pattern).filter(|_| yields_to_protected) {
+                        routes.push((order, route(order, strict, target.clone())));
+                        entry.is_tentative = true;
+                    }
+                    routes.push((order, entry));
+                }
                 main_paths.extend(target.map(|target| ((&ingress.namespace, &path.path), (ingress, target))));
                 // The path may be meant as a regular expression, so its requests must not pass to a shorter path.
                 // They cannot be forwarded either, because some may belong to a path with stricter rules.
@@ -293,6 +300,18 @@ impl HostBuilder<'_, '_> {
             header_pattern: header_pattern.map(Pattern::Regex),
             sampler: Sampler::default(),
         }
+    }
+}
+
+/// If a pattern matches more than a Prefix path with the same text, returns the pattern of that path.
+fn strict_part(pattern: &Pattern) -> Option<Pattern> {
+    let is_open_ended = |text: &[u8]| text.last().is_some_and(|last| *last != b'/');
+    match pattern {
+        Pattern::Start(text) | Pattern::LooseStart(text) if is_open_ended(text) => {
+            Some(Pattern::Segments(text.clone()))
+        }
+        Pattern::LooseStart(text) => Some(Pattern::Start(text.clone())),
+        _ => None,
     }
 }
 
