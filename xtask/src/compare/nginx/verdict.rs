@@ -34,6 +34,9 @@ pub(super) fn classify(site: &Site, request: &Request, nginx: &Facts, kybern: &F
         _ if has_regexes && rule.is_some_and(|rule| is_narrower_in_kybern(rule, &path)) => {
             "public Exact or Prefix path"
         }
+        _ if rule.is_some_and(|rule| is_public_partial_match(rule, &path)) && site.rules.iter().any(is_protected) => {
+            "public path below a protected one"
+        }
         _ if site.rules.iter().any(|rule| rule.path == format!("{path}/")) => "missing trailing slash",
         ("301" | "302" | "413", "403") if rule.is_some_and(is_protected) => "order of checks",
         ("413", "301" | "302") => "order of checks",
@@ -52,13 +55,18 @@ fn is_protected(rule: &Rule) -> bool {
 
 /// Returns true if a public path does not match by the rules of Kubernetes.
 fn is_narrower_in_kybern(rule: &Rule, path: &str) -> bool {
-    let is_below = format!("{path}/").starts_with(&format!("{}/", rule.path.trim_end_matches('/')));
     match rule.path_type.as_str() {
         _ if is_protected(rule) => false,
         "Exact" => path != rule.path,
-        "Prefix" => !rule.asks_for_regex() && !is_below,
+        "Prefix" => is_public_partial_match(rule, path),
         _ => false,
     }
+}
+
+/// Returns true if a public path that asks for no expression does not match by whole segments.
+fn is_public_partial_match(rule: &Rule, path: &str) -> bool {
+    let is_below = format!("{path}/").starts_with(&format!("{}/", rule.path.trim_end_matches('/')));
+    !is_protected(rule) && !rule.asks_for_regex() && !is_below
 }
 
 /// Decodes the escapes with which requests are generated, and drops empty segments and `.`.
