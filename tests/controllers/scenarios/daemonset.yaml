@@ -41,6 +41,7 @@
     - set DaemonSet agent: {image: v2}
     - delete Pod agent-*
 - name: NoSchedule keeps a pod, and NoExecute removes it
+  differs: Kybern counts the pod as misscheduled as soon as its node has the taint
   steps:
     - create DaemonSet agent
     - set Node n1: {spec.taints: [{key: a, effect: NoSchedule}]}

@@ -16,6 +16,7 @@
     - delete Namespace $id
     - set Secret a: {finalizers: null}
 - name: other objects stay until the pods have gone
+  differs: Kubernetes reports that no content remains while it waits for the pods
   steps:
     - create Pod a: {state: stuck, spec.terminationGracePeriodSeconds: 3600}
     - create Secret b
