@@ -265,6 +265,7 @@ mod tests {
     /// Simulates a runtime that was killed before it recorded the sandbox. The CNI plugin may finish even later than
     /// that.
     #[tokio::test(start_paused = true)]
+    #[ignore = "needs root"]
     async fn the_network_of_an_incomplete_sandbox_is_removed() {
         let mut node = TestNode::new();
         node.add_network("dead");
@@ -280,6 +281,7 @@ mod tests {
     /// Such a leak happens, for example, because containerd ignores CNI errors when it removes a sandbox that was never
     /// fully created.
     #[tokio::test(start_paused = true)]
+    #[ignore = "needs root"]
     async fn network_leaked_by_a_removed_sandbox_is_removed() {
         let mut node = TestNode::new();
         node.check(4).await.unwrap();
@@ -290,6 +292,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "needs root"]
     async fn a_sandbox_being_created_keeps_its_network() {
         let mut node = TestNode::new();
         let (slow_creation, failed_creation) = (node.creations.register(), node.creations.register());
@@ -311,6 +314,7 @@ mod tests {
 
     /// An address has no owner if the CNI plugin was killed before it wrote the owner, or if the machine lost power.
     #[tokio::test(start_paused = true)]
+    #[ignore = "needs root"]
     async fn an_address_without_an_owner_is_released() {
         let mut node = TestNode::new();
         std::fs::write(ipam::store_dir(&node.paths.pod_addresses()).join("10.42.9.77"), "").unwrap();
@@ -319,6 +323,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "needs root"]
     async fn a_failed_removal_does_not_stop_the_others() {
         let mut node = TestNode::new();
         // The removal of this entry fails, because it is a directory rather than a namespace file.

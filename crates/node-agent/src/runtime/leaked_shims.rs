@@ -192,6 +192,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_unknown_bundle_without_a_shim_is_removed() {
         let machine = Machine::new();
         for (id, spec) in [("container", CRI_SPEC), ("ctr", "{}"), ("half-written", ""), ("lost", CRI_SPEC)] {

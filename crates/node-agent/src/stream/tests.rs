@@ -282,6 +282,7 @@ async fn a_command_runs_through_the_runtimes_streaming_server() {
 
 /// The test's own network namespace stands in for the pod's.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_port_is_reached_inside_the_pods_namespace() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let port = u32::from(listener.local_addr().expect("address").port());

@@ -472,6 +472,7 @@ async fn the_containers_of_an_unknown_pod_get_a_stop_signal() {
 
 /// The runtime may lose a sandbox at any time, not only before the agent starts.
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
     let node = start_node();
     let sandbox = node.runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap();
