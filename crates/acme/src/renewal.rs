@@ -12,7 +12,7 @@ const MIN_INTERVAL: i64 = HOUR;
 const DEFAULT_INTERVAL: i64 = 6 * HOUR;
 const MAX_INTERVAL: i64 = 24 * HOUR;
 
-/// What the CA has said about a certificate that Kybern has ordered. Times are seconds since the epoch.
+/// The CA's information about a certificate that Kybern has ordered. Times are seconds since the epoch.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RenewalInfo {

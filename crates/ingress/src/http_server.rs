@@ -34,7 +34,7 @@ pub(crate) const MAX_HEADERS: usize = 500;
 const MAX_STREAMS: u32 = 128;
 /// The part of a response that is buffered for an HTTP/2 client.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// How long requests in progress may take to complete when their port is closed.
+/// Time limit for the requests in progress when their port is closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The HTTP server of one connection.

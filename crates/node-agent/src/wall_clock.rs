@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use kybern_api::environment::Clock;
 use std::time::Duration;
 
-/// How often the wall clock is read, in milliseconds. All waits read it at the same moments, so that the pods of an
+/// Milliseconds between readings of the wall clock. All waits read it at the same moments, so that the pods of an
 /// idle node share one wake-up.
 const CHECK_INTERVAL_MILLIS: u64 = 10_000;
 

@@ -1,4 +1,4 @@
-//! What Debian's Pebble lacks, added by a proxy in front of it: profiles, renewal information, and step-ca's errors.
+//! A proxy that adds the features that Debian's Pebble lacks: profiles, renewal information, and step-ca's errors.
 
 use super::cluster::{Cluster, HOUR, SECRET, STATUS};
 use super::pebble::Pebble;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How long a container must run before it is probed or counts as ready. Otherwise, a version that crashes at start
+/// Time that a container must run before it is probed or counts as ready. Otherwise, a version that crashes at start
 /// would be ready for a moment, which is enough for a rollout to replace the working pods. The kubelet has the same
 /// effect, because it looks for new containers once a second.
 const MIN_UPTIME: Duration = Duration::from_secs(1);

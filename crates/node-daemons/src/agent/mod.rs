@@ -50,7 +50,7 @@ pub struct Supervisor {
     pub cluster_dns: Option<IpAddr>,
     /// Moves a process into the daemon's cgroup.
     pub limit_resources: Arc<dyn Fn(i32) + Send + Sync>,
-    /// Is told which process has the current metrics.
+    /// Reads the metrics of the current process.
     pub metrics: Arc<ProxyMetrics>,
 }
 

@@ -34,11 +34,11 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the status is written if it has not changed.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// How often the runtime's state and the stored Node are checked.
+/// Interval between checks of the runtime's state and the stored Node.
 pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a status write is repeated at once if the Node has changed since it was read.
+/// Number of immediate retries of a status write if the Node has changed since it was read.
 const CONFLICT_RETRIES: usize = 4;
 /// How long to wait after an image change, so that several changes result in one write.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
