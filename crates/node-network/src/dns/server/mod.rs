@@ -1,5 +1,6 @@
 //! The DNS server, which listens on the cluster's DNS address over UDP and TCP.
 
+mod permits;
 mod sockets;
 
 use super::cache::Cache;
@@ -16,15 +17,15 @@ use hickory_server::zone_handler::MessageResponseBuilder;
 use kybern_api::net::IpFamily;
 use kybern_supervise as supervise;
 use parking_lot::RwLock;
+use permits::Permits;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// The TTL of cluster names in seconds, as in CoreDNS.
 const TTL: u32 = 5;
 /// Bounds the memory for queries that wait for an upstream server. Further ones fail at once.
-static FORWARD_PERMITS: Semaphore = Semaphore::const_new(4096);
+const MAX_FORWARDED_QUERIES: usize = 4096;
 /// The longest chain of ExternalName Services that is followed. The limit also breaks loops.
 const MAX_ALIASES: usize = 8;
 
@@ -36,13 +37,21 @@ pub struct DnsServer {
     system_resolver: Arc<SystemResolver>,
     custom: Arc<ArcSwap<CustomConfig>>,
     cache: Arc<Cache>,
+    forward_permits: Permits,
 }
 
 impl DnsServer {
     /// Creates a server for this zone. It forwards queries for other names to `upstream` or, if that is None, to the
     /// machine's own DNS servers.
     pub(super) fn new(zone: Arc<RwLock<Zone>>, upstream: Option<Upstream>) -> Self {
-        Self { zone, upstream, system_resolver: Arc::default(), custom: Arc::default(), cache: Arc::default() }
+        Self {
+            zone,
+            upstream,
+            system_resolver: Arc::default(),
+            custom: Arc::default(),
+            cache: Arc::default(),
+            forward_permits: Permits::new(MAX_FORWARDED_QUERIES),
+        }
     }
 
     /// Returns a handle through which the stub domains and static hosts can be replaced while the server is running.
@@ -111,7 +120,7 @@ impl DnsServer {
 
     /// Resolves a question. For an ExternalName Service, the answer includes the target's addresses, because libc
     /// resolvers do not follow a CNAME with a second query.
-    async fn resolve(&self, mut question: Question) -> DnsReply {
+    async fn resolve(&self, mut question: Question, client: IpAddr) -> DnsReply {
         let mut records = Vec::new();
         while let Some((code, answers)) = self.lookup_cluster(&question.query.name, question.query.query_type) {
             let authorities = if answers.is_empty() { self.soa_record().into_iter().collect() } else { Vec::new() };
@@ -123,14 +132,14 @@ impl DnsServer {
                 None => return DnsReply { code, answers: records, authorities, truncated: false, authoritative: true },
             }
         }
-        let mut reply = self.query_upstream(question).await;
+        let mut reply = self.query_upstream(question, client).await;
         reply.authoritative = !records.is_empty();
         records.append(&mut reply.answers);
         DnsReply { answers: records, ..reply }
     }
 
     /// Returns an answer from the cache or from the upstream servers.
-    async fn query_upstream(&self, question: Question) -> DnsReply {
+    async fn query_upstream(&self, question: Question, client: IpAddr) -> DnsReply {
         let lowercase_name = question.query.name.to_lowercase().to_ascii();
         let stub_domain_upstream = self.custom.load().upstream(lowercase_name.trim_end_matches('.')).cloned();
         let upstream =
@@ -142,7 +151,9 @@ impl DnsServer {
         if let Some(cached) = self.cache.get(&key) {
             return cached;
         }
-        let Ok(_permit) = FORWARD_PERMITS.try_acquire() else { return DnsReply::with_code(ResponseCode::ServFail) };
+        let Some(_permit) = self.forward_permits.try_acquire(client) else {
+            return DnsReply::with_code(ResponseCode::ServFail);
+        };
         let (upstream, question) = &key;
         let Some(reply) = upstream.query(question).await else { return DnsReply::with_code(ResponseCode::ServFail) };
         self.cache.put(key, &reply);
@@ -156,7 +167,7 @@ impl DnsServer {
             Ok(info) if info.metadata.op_code != OpCode::Query => DnsReply::with_code(ResponseCode::NotImp),
             Ok(info) => {
                 let (query, checking_disabled) = (info.query.original().clone(), info.metadata.checking_disabled);
-                let resolution = self.resolve(Question { query, dnssec_ok, checking_disabled });
+                let resolution = self.resolve(Question { query, dnssec_ok, checking_disabled }, request.src().ip());
                 let reply = supervise::catch_panic("DNS query", resolution).await;
                 reply.unwrap_or_else(|| DnsReply::with_code(ResponseCode::ServFail))
             }

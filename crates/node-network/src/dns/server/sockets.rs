@@ -2,6 +2,7 @@
 //! before it stops, so that another process can take over its sockets without a loss.
 
 use super::DnsServer;
+use super::permits::{Permit, Permits};
 use futures::StreamExt;
 use hickory_proto::op::{Header, Message, MessageType, ResponseCode};
 use hickory_proto::serialize::binary::BinDecodable;
@@ -20,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 /// The time after which a TCP connection without progress is closed.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TCP_CONNECTIONS: usize = 2048;
 const MAX_QUERY_BYTES: usize = 4096;
 /// Delay after a socket's error, which usually means that the process has run out of file descriptors or memory.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -51,10 +53,12 @@ impl DnsServer {
     }
 
     async fn serve_tcp(self: &Arc<Self>, listener: TcpListener, tasks: &TaskTracker, cancel: &CancellationToken) {
+        let permits = Permits::new(MAX_TCP_CONNECTIONS);
         loop {
             match listener.accept().await {
                 Ok((stream, client)) => {
-                    drop(tasks.spawn(self.clone().serve_connection(stream, client, cancel.clone())))
+                    let Some(permit) = permits.try_acquire(client.ip()) else { continue };
+                    tasks.spawn(self.clone().serve_connection(stream, client, permit, cancel.clone()));
                 }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
@@ -65,6 +69,7 @@ impl DnsServer {
         self: Arc<Self>,
         mut stream: TcpStream,
         client: SocketAddr,
+        _permit: Permit,
         cancel: CancellationToken,
     ) -> io::Result<()> {
         // A client that keeps its connection busy must move to the next process, which has the current zone.
