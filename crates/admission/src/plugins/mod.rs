@@ -10,6 +10,7 @@ mod default_tolerations;
 mod device_admin_access;
 pub(crate) mod event_rate_limit;
 mod external_ips;
+mod gateway_limits;
 mod gateway_services;
 pub(crate) mod image_policy;
 mod ingress_limits;
@@ -62,6 +63,7 @@ pub(crate) static ALL_PLUGINS: &[PluginEntry] = &[
     (|_| Arc::new(default_classes::DefaultIngressClass), ON_BY_DEFAULT),
     (|_| Arc::new(external_ips::DenyServiceExternalIPs), ON_BY_DEFAULT),
     (|_| Arc::new(gateway_services::GatewayServiceRestriction), ON_BY_DEFAULT),
+    (|_| Arc::new(gateway_limits::GatewayLimits::default()), ON_BY_DEFAULT),
     (|_| Arc::new(ingress_limits::IngressLimits::default()), ON_BY_DEFAULT),
     (|_| Arc::new(device_admin_access::DeviceAdminAccess), ON_BY_DEFAULT),
     (|_| Arc::new(topology_labels::PodTopologyLabels), ON_BY_DEFAULT),

@@ -4,6 +4,7 @@ mod certificates;
 mod chain;
 mod classes;
 mod devices;
+mod gateway_limits;
 mod ingress_limits;
 mod limits;
 mod nodes;
