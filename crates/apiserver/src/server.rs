@@ -194,17 +194,23 @@ impl ApiServer {
         shutdown: CancellationToken,
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let state = &self.0;
-            let client: Arc<dyn Transport> = Arc::new(self.loopback_transport());
-            let bootstrap: Arc<dyn Transport> = Arc::new(self.bootstrap_transport());
-            state.tasks.spawn(supervised_task("kubernetes-service", state, &bootstrap, kubernetes_service::run));
-            state.tasks.spawn_until_stop(supervised_task("service-repair", state, &client, repair::run));
-            state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
-            let sampler = supervised_task("usage-history", state, &client, |state, _| sample_nodes(state));
-            state.tasks.spawn_until_stop(sampler);
-            accept_connections(state, listener, tls, shutdown).await;
+            self.start_maintenance();
+            accept_connections(&self.0, listener, tls, shutdown).await;
             self.stop().await;
         })
+    }
+
+    /// Starts the tasks that maintain this server's lease, the system objects and the aggregated APIs. [`Self::serve`]
+    /// does this itself, so only a server without a listener needs the call.
+    pub fn start_maintenance(&self) {
+        let state = &self.0;
+        let client: Arc<dyn Transport> = Arc::new(self.loopback_transport());
+        let bootstrap: Arc<dyn Transport> = Arc::new(self.bootstrap_transport());
+        state.tasks.spawn(supervised_task("kubernetes-service", state, &bootstrap, kubernetes_service::run));
+        state.tasks.spawn_until_stop(supervised_task("service-repair", state, &client, repair::run));
+        state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
+        let sampler = supervised_task("usage-history", state, &client, |state, _| sample_nodes(state));
+        state.tasks.spawn_until_stop(sampler);
     }
 
     /// Returns a transport for a component in this process. `agent` is its user agent and the field manager for its

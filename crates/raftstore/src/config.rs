@@ -216,7 +216,7 @@ impl Config {
 impl Config {
     /// Returns the configuration of a single-member cluster, which needs no TLS.
     pub(crate) fn for_single_member(dir: &std::path::Path) -> Self {
-        let (tls_server, tls_client) = crate::testing::simulation::no_tls();
+        let (tls_server, tls_client) = crate::testing::platform::no_tls();
         Self {
             data_dir: dir.to_owned(),
             cluster: Some("alone".to_owned()),

@@ -15,6 +15,10 @@
 //! - A transaction whose outcome is unknown is never proposed again.
 //! - Heartbeats and elections do not depend on the caller's threads (see `runtime`).
 
+// `testing::platform` is also compiled into the simulation of the control plane, so it uses this name.
+#[cfg(test)]
+extern crate self as kybern_raftstore;
+
 pub mod backup;
 mod config;
 mod consensus;
@@ -25,6 +29,7 @@ mod metrics;
 pub mod model;
 mod net;
 pub mod node;
+pub mod platform;
 pub mod recovery;
 mod state_machine;
 pub mod store;

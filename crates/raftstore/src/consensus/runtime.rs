@@ -7,6 +7,7 @@
 
 use kybern_supervise::monitor_stalls;
 use nix::libc;
+use std::cell::Cell;
 use std::io;
 use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
@@ -20,6 +21,11 @@ const PRIORITY_BOOST: i32 = 10;
 
 /// The stack size of Raft's thread. Unoptimised code has much larger stack frames.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 64 << 20 } else { 2 << 20 };
+
+thread_local! {
+    /// True on a thread that [`RaftRuntime::current`] has borrowed. Other threads would finish in a random order.
+    static RUNS_JOBS_INLINE: Cell<bool> = const { Cell::new(false) };
+}
 
 /// The Tokio runtime of one member. Dropping it stops all of its tasks, and blocks until its threads have ended.
 pub(crate) struct RaftRuntime {
@@ -56,8 +62,8 @@ impl RaftRuntime {
     }
 
     /// Uses the caller's runtime. A simulation runs all members on one thread, which makes it repeatable.
-    #[cfg(test)]
     pub(crate) fn current() -> Self {
+        RUNS_JOBS_INLINE.set(true);
         Self { handle: Handle::current(), stop: CancellationToken::new(), thread: None }
     }
 
@@ -83,9 +89,7 @@ impl Drop for RaftRuntime {
 
 /// Runs a job on a blocking thread and returns its result.
 pub(crate) async fn run_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    // In simulation tests, run the job inline, because the order in which threads finish is not deterministic.
-    #[cfg(test)]
-    if crate::testing::simulation::is_running() {
+    if RUNS_JOBS_INLINE.get() {
         return Ok(job());
     }
     tokio::task::spawn_blocking(job).await

@@ -42,15 +42,20 @@ pub(crate) const NEWEST_FORMAT: u32 = WITNESS_FORMAT;
 
 /// A column family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Family {
+pub enum Family {
+    /// Small records, such as the vote.
     Meta,
+    /// The Raft log.
     Log,
+    /// The keys and their values.
     State,
+    /// The recent changes.
     Events,
 }
 
 impl Family {
-    pub(crate) const ALL: [Family; 4] = [Family::Meta, Family::Log, Family::State, Family::Events];
+    /// All families.
+    pub const ALL: [Family; 4] = [Family::Meta, Family::Log, Family::State, Family::Events];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -330,7 +335,6 @@ pub(crate) fn append_entry_row(row: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-#[cfg(test)]
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
     let mut row = Vec::new();
     append_entry_row(&mut row, entry);

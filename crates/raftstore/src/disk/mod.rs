@@ -93,7 +93,7 @@ type Callback = Box<dyn FnOnce() + Send>;
 
 /// The point at which a job's rows become durable, so that they survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Durability {
+pub enum Durability {
     /// Immediately: the rows are written to the write-ahead log and synced.
     Synced,
     /// With the next synced job: the rows are written to the write-ahead log, but not synced.
@@ -103,9 +103,10 @@ pub(crate) enum Durability {
 }
 
 /// Rows that are written together.
-pub(crate) struct WriteJob {
+pub struct WriteJob {
     pub(crate) rows: Vec<RowChange>,
-    pub(crate) durability: Durability,
+    /// The point at which the rows survive a crash.
+    pub durability: Durability,
     on_written: Option<Callback>,
 }
 
@@ -121,7 +122,6 @@ pub(crate) struct Database {
     held_rows: Mutex<Option<AppliedRows>>,
     thread: Option<JoinHandle<()>>,
     /// A callback that runs after each flush. Only simulations set it.
-    #[cfg(test)]
     pub(crate) on_flush: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -155,14 +155,8 @@ impl Database {
     ) -> (Self, Writer) {
         let db = Arc::new(db);
         let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default(), row_buffer: Vec::new() };
-        let database = Self {
-            db,
-            jobs: Some(Box::new(jobs)),
-            held_rows: Mutex::default(),
-            thread: None,
-            #[cfg(test)]
-            on_flush: None,
-        };
+        let database =
+            Self { db, jobs: Some(Box::new(jobs)), held_rows: Mutex::default(), thread: None, on_flush: None };
         (database, writer)
     }
 
@@ -224,7 +218,6 @@ impl Database {
         let families = Family::ALL.map(|family| self.family(family)).into_iter().collect::<Result<Vec<_>, _>>()?;
         let families: Vec<_> = families.iter().collect();
         self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(std::io::Error::other)?;
-        #[cfg(test)]
         if let Some(on_flush) = &self.on_flush {
             on_flush();
         }
@@ -286,7 +279,7 @@ impl Drop for Database {
 }
 
 /// Writes jobs to the database.
-pub(crate) struct Writer {
+pub struct Writer {
     db: Arc<DB>,
     metrics: Metrics,
     pending_drops: PendingDrops,
@@ -296,7 +289,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Writes a job together with the jobs queued behind it, and runs their callbacks.
-    pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
+    pub fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
         let (mut logged, mut applied) = (MergedJobs::default(), MergedJobs::default());
         let mut must_sync = false;
         let mut next = Some(first);

@@ -9,13 +9,13 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Uri;
 
 /// A byte stream to a member.
-pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 /// Opens connections to other members.
 #[async_trait::async_trait]
-pub(crate) trait Connector: Send + Sync {
+pub trait Connector: Send + Sync {
     /// Connects to the host and port in `address`.
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>>;
 }

@@ -2,6 +2,7 @@
 
 mod fuzz;
 mod histories;
+pub(crate) mod platform;
 mod released_formats;
-pub(crate) mod simulation;
+mod simulation;
 mod storage_suite;

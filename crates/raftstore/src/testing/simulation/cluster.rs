@@ -4,21 +4,19 @@ use super::disk::{Disk, Rows};
 use super::invariants::{Disks, Invariants};
 use super::network::{Network, SimulatedConnector};
 use crate::config::{Config, ElectionTiming, LogLimits};
-use crate::consensus::runtime::RaftRuntime;
 use crate::consensus::types::{Member, MemberId};
 use crate::disk::Database;
 use crate::disk::disk_space::{DiskReserve, DiskUsage};
-use crate::metrics::Metrics;
 use crate::model::{Revision, WatchItem};
-use crate::node::{Platform, RaftStore};
+use crate::node::RaftStore;
 use crate::state_machine::replay_window::Retention;
 use crate::store::{Error, Store, Watch};
 use crate::testing::histories::{Endpoint, MARKER_PREFIX, Request, Response, execute};
+use crate::testing::platform::no_tls;
 use bytes::Bytes;
 use kybern_fuzz::Random;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
@@ -123,23 +121,18 @@ impl Cluster {
     pub(super) async fn start(&mut self, id: MemberId, rows: Rows) {
         self.database_count += 1;
         let path = self.directory.join(self.database_count.to_string());
-        let metrics = Metrics::new(&mut Registry::default());
         let random = Random::new(self.random.number());
-        let (disk, database) = Disk::open(id, rows, (&path, metrics.clone()), random, self.invariants.clone());
+        let invariants = self.invariants.clone();
+        let (disk, inline_database) = Disk::open(
+            rows,
+            &path,
+            random,
+            Box::new(move |rows, change| invariants.lock().check_write(id, rows, change)),
+        );
         let crash_token = CancellationToken::new();
         let incoming = self.network.listen(&address(id), id, crash_token.clone());
-        let platform = Platform {
-            runtime: RaftRuntime::current(),
-            disk: database.clone(),
-            metrics,
-            connector: Arc::new(SimulatedConnector {
-                network: self.network.clone(),
-                member: id,
-                crash_token: crash_token.clone(),
-            }),
-            address: ([127, 0, 0, 1], 2380).into(),
-            accept: move || UnboundedReceiverStream::new(incoming),
-        };
+        let connector =
+            SimulatedConnector { network: self.network.clone(), member: id, crash_token: crash_token.clone() };
         let probed_disk = disk.clone();
         let usage = |is_full| DiskUsage { total: DISK_SIZE, available: if is_full { 0 } else { DISK_SIZE / 2 } };
         let is_witness = self.witnesses.contains(&id);
@@ -161,8 +154,14 @@ impl Cluster {
             // The clients renew their markers like leases.
             lease_prefixes: vec![MARKER_PREFIX.into()],
         };
-        let store = RaftStore::start_on(platform, config).await.expect("the member starts");
-        let database = Arc::downgrade(&database);
+        let database = Arc::downgrade(&inline_database.database);
+        let store = RaftStore::start_inline(
+            config,
+            inline_database,
+            Arc::new(connector),
+            UnboundedReceiverStream::new(incoming),
+        );
+        let store = store.await.expect("the member starts");
         let run = Run { id, is_witness, store, disk: disk.clone(), database, crash_token, is_ready: Arc::default() };
         self.disks.insert(id, disk);
         self.checked_revisions.remove(&id);
@@ -266,18 +265,6 @@ impl Cluster {
             }
         }
     }
-}
-
-/// Returns placeholder TLS configurations for members whose connections do not use TLS.
-pub(crate) fn no_tls() -> (Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>) {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let server = rustls::ServerConfig::builder_with_provider(provider.clone());
-    let server = server.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
-    let client = rustls::ClientConfig::builder_with_provider(provider);
-    let client = client.with_safe_default_protocol_versions().expect("versions");
-    let client = client.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-    let resolver = Arc::new(rustls::server::ResolvesServerCertUsingSni::new());
-    (Arc::new(server.with_cert_resolver(resolver)), Arc::new(client))
 }
 
 impl Endpoint for Run {

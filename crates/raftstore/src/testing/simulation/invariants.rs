@@ -2,9 +2,9 @@
 
 use super::disk::{Disk, Rows};
 use crate::consensus::types::{Entry, LogId, MemberId, TypeConfig, Vote, log_id};
-use crate::disk::RowChange;
-use crate::disk::column_families::{Family, decode, decode_entry, encode_entry, meta, parse_index};
+use crate::disk::column_families::{AppliedRecord, Family, decode, decode_entry, meta, parse_index};
 use crate::model::Revision;
+use crate::platform::DiskChange;
 use bytes::Bytes;
 use openraft::RaftMetrics;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -14,6 +14,39 @@ use std::sync::Arc;
 
 /// The disks of all members, including crashed ones, by ID.
 pub(super) type Disks = BTreeMap<MemberId, Arc<Disk>>;
+
+impl Rows {
+    fn meta_record<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        decode(self.get(Family::Meta, key)?, "meta").ok()
+    }
+
+    /// Returns the vote.
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.meta_record(meta::VOTE)
+    }
+
+    /// Returns the ID of the last purged entry.
+    pub(super) fn purged(&self) -> Option<LogId> {
+        self.meta_record(meta::PURGED)
+    }
+
+    /// Returns the ID of the last applied entry.
+    pub(super) fn applied(&self) -> Option<LogId> {
+        self.meta_record::<AppliedRecord>(meta::APPLIED)?.last
+    }
+
+    /// Returns the term of a log entry, if it is in the log or is the last purged entry.
+    pub(super) fn term_at(&self, index: u64) -> Option<u64> {
+        let row = self.get(Family::Log, &index.to_be_bytes()[..]);
+        let purged = || self.purged().filter(|purged| purged.index == index).map(|purged| purged.leader_id.term);
+        row.and_then(|row| row.first_chunk().map(|term| u64::from_be_bytes(*term))).or_else(purged)
+    }
+
+    /// Returns true if the entry is in the log, or has already been applied to the state.
+    pub(super) fn contains(&self, index: u64, term: u64) -> bool {
+        self.term_at(index) == Some(term) || self.applied().is_some_and(|applied| applied.index >= index)
+    }
+}
 
 /// A log entry that a member has written.
 struct WrittenEntry {
@@ -40,13 +73,10 @@ pub(super) struct Invariants {
 
 impl Invariants {
     /// Checks a log row or a vote before a member writes it. `rows` holds the current contents of the member's disk.
-    pub(super) fn check_write(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
+    pub(super) fn check_write(&mut self, member: MemberId, rows: &Rows, change: &DiskChange) {
         match change {
-            RowChange::PutEntry(entry) => {
-                let key = Bytes::copy_from_slice(&entry.log_id.index.to_be_bytes());
-                self.check_log_matching(member, rows, &key, &encode_entry(entry));
-            }
-            RowChange::Put(Family::Meta, key, row) if key == meta::VOTE => {
+            DiskChange::Set(Family::Log, key, Some(row)) => self.check_log_matching(member, rows, key, row),
+            DiskChange::Set(Family::Meta, key, Some(row)) if key == meta::VOTE => {
                 // Skip committed votes: they only record who the leader is, and the member may have voted for another
                 // candidate.
                 let Some(vote) = decode::<Vote>(row, "meta").ok().filter(|vote| !vote.committed) else { return };

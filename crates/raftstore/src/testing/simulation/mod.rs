@@ -7,33 +7,13 @@
 //! simulation replays old messages from leaders and candidates.
 //!
 //! The seed determines everything, including whether one of the members is a witness. For this, the runtime has only
-//! one thread, and [`entropy`] replaces the system's random numbers for the whole process. Each seed therefore needs a
+//! one thread, and `entropy` replaces the system's random numbers for the whole process. Each seed therefore needs a
 //! separate process, which the `tests` module starts.
 
 mod cluster;
-mod disk;
-mod entropy;
 mod faults;
 mod invariants;
-mod network;
 mod scenarios;
 mod tests;
 
-pub(crate) use cluster::no_tls;
-
-/// The environment variable that holds the seed. If it is set, the process is a simulation.
-const SEED_ENV: &str = "KYBERN_TEST_SIMULATION_SEED";
-
-/// The environment variable that names the directory for a simulation's databases. The parent process deletes it.
-const DIRECTORY_ENV: &str = "KYBERN_TEST_SIMULATION_DIRECTORY";
-
-/// Returns the seed if this process is a simulation.
-fn seed() -> Option<u64> {
-    static SEED_VALUE: std::sync::OnceLock<Option<u64>> = std::sync::OnceLock::new();
-    *SEED_VALUE.get_or_init(|| std::env::var(SEED_ENV).ok()?.parse().ok())
-}
-
-/// Returns true if this process is a simulation.
-pub(crate) fn is_running() -> bool {
-    seed().is_some()
-}
+use super::platform::{DIRECTORY_ENV, SEED_ENV, disk, is_running, network, seed};

@@ -37,7 +37,7 @@ unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
 #[expect(unsafe_code, reason = "the functions above replace the C library's wrappers")]
 fn sync(syscall_number: c_long, file: c_int) -> c_int {
     // In a simulation, the disks are in memory, so there is nothing to sync.
-    if crate::testing::simulation::is_running() {
+    if crate::testing::platform::is_running() {
         return 0;
     }
     if SHOULD_FAIL.load(Ordering::Relaxed) {

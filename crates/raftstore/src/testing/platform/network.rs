@@ -1,8 +1,9 @@
 //! The network between simulated members: byte streams with delays, which can get stuck in one direction or break.
 
-use crate::consensus::types::MemberId;
-use crate::net::connect::{Connection, Connector};
+use http::Uri;
 use kybern_fuzz::Random;
+use kybern_raftstore::MemberId;
+use kybern_raftstore::platform::{Connection, Connector};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,13 +13,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Uri;
 
 /// Size of each buffer in a connection, which limits the number of bytes in flight.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// The connections that a member accepts.
-pub(super) type Incoming = mpsc::UnboundedReceiver<io::Result<DuplexStream>>;
+pub(crate) type Incoming = mpsc::UnboundedReceiver<io::Result<DuplexStream>>;
 
 /// The blocked directions, as pairs of sender and receiver.
 type Cuts = BTreeSet<(MemberId, MemberId)>;
@@ -32,7 +32,7 @@ struct Listener {
 }
 
 /// The network of a simulation.
-pub(super) struct Network {
+pub(crate) struct Network {
     random: Mutex<Random>,
     listeners: Mutex<BTreeMap<String, Listener>>,
     cuts: watch::Sender<Cuts>,
@@ -41,13 +41,13 @@ pub(super) struct Network {
     /// The factor by which all delays are multiplied.
     delay_factor: AtomicUsize,
     /// Number of attempts to open a connection.
-    pub(super) connect_count: AtomicUsize,
+    pub(crate) connect_count: AtomicUsize,
     /// For each pair of members (lower ID first), a token that closes all connections between them.
     links: Mutex<BTreeMap<(MemberId, MemberId), CancellationToken>>,
 }
 
 impl Network {
-    pub(super) fn new(random: Random) -> Arc<Self> {
+    pub(crate) fn new(random: Random) -> Arc<Self> {
         Arc::new(Self {
             random: Mutex::new(random),
             listeners: Mutex::default(),
@@ -60,24 +60,24 @@ impl Network {
     }
 
     /// Makes a member reachable at an address until it crashes.
-    pub(super) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
+    pub(crate) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
         let (incoming, receiver) = mpsc::unbounded_channel();
         self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, crash_token });
         receiver
     }
 
     /// Holds back all messages in these directions. They arrive after [`Self::heal`], if their connections still exist.
-    pub(super) fn cut(&self, directions: impl IntoIterator<Item = (MemberId, MemberId)>) {
+    pub(crate) fn cut(&self, directions: impl IntoIterator<Item = (MemberId, MemberId)>) {
         self.cuts.send_modify(|cuts| cuts.extend(directions));
     }
 
     /// Makes the network lose one in every `one_in` messages on average. A lost message breaks its connection.
-    pub(super) fn set_loss_rate(&self, one_in: usize) {
+    pub(crate) fn set_loss_rate(&self, one_in: usize) {
         *self.loss_one_in.lock() = one_in;
     }
 
     /// Multiplies all delays by `factor`.
-    pub(super) fn slow_down(&self, factor: usize) {
+    pub(crate) fn slow_down(&self, factor: usize) {
         self.delay_factor.store(factor, Ordering::Relaxed);
     }
 
@@ -87,7 +87,7 @@ impl Network {
     }
 
     /// Breaks all connections between two members. Messages in flight are lost.
-    pub(super) fn disconnect(&self, first: MemberId, second: MemberId) {
+    pub(crate) fn disconnect(&self, first: MemberId, second: MemberId) {
         // The token is removed so that later connections get a new one.
         let link = self.links.lock().remove(&(first.min(second), first.max(second)));
         if let Some(link) = link {
@@ -96,7 +96,7 @@ impl Network {
     }
 
     /// Ends all faults.
-    pub(super) fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.cuts.send_replace(Cuts::new());
         self.set_loss_rate(0);
         self.slow_down(1);
@@ -175,10 +175,10 @@ impl Network {
 }
 
 /// Opens one member's outgoing connections on the simulated network.
-pub(super) struct SimulatedConnector {
-    pub(super) network: Arc<Network>,
-    pub(super) member: MemberId,
-    pub(super) crash_token: CancellationToken,
+pub(crate) struct SimulatedConnector {
+    pub(crate) network: Arc<Network>,
+    pub(crate) member: MemberId,
+    pub(crate) crash_token: CancellationToken,
 }
 
 #[async_trait::async_trait]
