@@ -2,8 +2,8 @@
 
 use crate::request::info::Verb;
 use kybern_api::error::{Cause, Details, Reason, Status, group_resource};
-use kybern_raftstore::model::MAX_TXN_BYTES;
-use kybern_raftstore::store::Error as StoreError;
+use kybern_store::model::MAX_TXN_BYTES;
+use kybern_store::store::Error as StoreError;
 
 /// Errors that stop the server.
 #[derive(Debug, thiserror::Error)]

@@ -56,7 +56,8 @@ pub struct StoreSnapshot {
 }
 
 impl StoreSnapshot {
-    pub(crate) fn new(state: &State) -> Self {
+    /// Takes a snapshot of a state.
+    pub fn new(state: &State) -> Self {
         Self { revision: state.revision, chunks: Box::new(snapshot_chunks(state.clone())) }
     }
 }
@@ -230,7 +231,7 @@ mod tests {
             let op = Op::Put { key: format!("k{n}").into(), value, revision_offset: Some(0), lease: 0, ttl: None };
             store.txn(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();
         }
-        let snapshot = store.snapshot();
+        let snapshot = StoreSnapshot::new(&store.state());
         let dir = tempfile::TempDir::new().unwrap();
         let mut builder = StoreBuilder::create(dir.path(), 1_000).unwrap();
         let (mut chunk_count, mut keys) = (0, 0);

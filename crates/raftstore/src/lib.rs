@@ -23,16 +23,12 @@ pub mod backup;
 mod config;
 mod consensus;
 mod disk;
-mod known_bugs;
-pub mod memory;
 mod metrics;
-pub mod model;
 mod net;
 pub mod node;
 pub mod platform;
 pub mod recovery;
 mod state_machine;
-pub mod store;
 #[cfg(test)]
 mod testing;
 
@@ -41,5 +37,6 @@ pub use consensus::reports::{MemberReports, WitnessLog};
 pub use consensus::types::{Member, MemberId, MemberInfo};
 pub use consensus::witness_messages::{MessageError, MessageHandler};
 pub use disk::disk_space::{DiskProbe, DiskReserve, DiskUsage, FullDisks, disk_usage};
+use kybern_store::known_bugs;
+pub use kybern_store::{Retention, memory, model, store};
 pub use net::tls_listener;
-pub use state_machine::replay_window::Retention;

@@ -25,9 +25,9 @@ use kybern_authn::Authenticator;
 use kybern_authn::issuer::Issuer;
 use kybern_client::transport::Transport;
 use kybern_json::Value;
-use kybern_raftstore::memory::MemoryStore;
-use kybern_raftstore::store::Store;
 use kybern_rbac::Authorizer;
+use kybern_store::memory::MemoryStore;
+use kybern_store::store::Store;
 use std::sync::Arc;
 
 /// Configures a test server.

@@ -12,7 +12,7 @@ use crate::registry::keys::Keys;
 use bytes::Bytes;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
-use kybern_raftstore::model::KeyValue;
+use kybern_store::model::KeyValue;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

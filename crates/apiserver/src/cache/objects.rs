@@ -6,7 +6,7 @@ use crate::cache::selector::Selector;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use kybern_api::object::Object;
-use kybern_raftstore::model::{KeyValue, prefix_end};
+use kybern_store::model::{KeyValue, prefix_end};
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -7,8 +7,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kybern_api::environment::Clock;
 use kybern_api::object::Object;
-use kybern_raftstore::model::{Event, KeyValue, WatchItem};
-use kybern_raftstore::store::{Error, Store, View, Watch};
+use kybern_store::model::{Event, KeyValue, WatchItem};
+use kybern_store::store::{Error, Store, View, Watch};
 use kybern_supervise::{catch_unwind, restart_on_panic};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -320,9 +320,9 @@ mod tests {
     use super::*;
     use crate::registry::keys::Keys;
     use kybern_api::environment::SystemClock;
-    use kybern_raftstore::Retention;
-    use kybern_raftstore::memory::MemoryStore;
-    use kybern_raftstore::model::{Op, Txn};
+    use kybern_store::Retention;
+    use kybern_store::memory::MemoryStore;
+    use kybern_store::model::{Op, Txn};
     use std::sync::atomic::AtomicBool;
 
     struct NoopDecoder;

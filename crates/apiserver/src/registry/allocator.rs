@@ -19,8 +19,8 @@ use kybern_api::kinds;
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, IP_FAMILY_LABEL, MANAGED_BY_LABEL};
 use kybern_api::tree;
 use kybern_json::{Value, json};
-use kybern_raftstore::model::{Guard, KeyValue, Op};
-use kybern_raftstore::store::View;
+use kybern_store::model::{Guard, KeyValue, Op};
+use kybern_store::store::View;
 use smol_str::SmolStr;
 
 /// The key prefix for allocated node ports. Each key ends in the protocol and port number, and its entry holds the

@@ -9,8 +9,8 @@ use crate::storage::Storage;
 use bytes::Bytes;
 use kybern_api::codec::EncodedObject;
 use kybern_api::error::Status;
-use kybern_raftstore::model::{Guard, KeyValue, Op, Txn, TxnOutcome};
-use kybern_raftstore::store::Error as StoreError;
+use kybern_store::model::{Guard, KeyValue, Op, Txn, TxnOutcome};
+use kybern_store::store::Error as StoreError;
 
 /// The precondition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use kybern_api::kind::{DefaultStrategy, KindDef, ServedVersion, StrategyRef};
 use kybern_api::object::{EventType, Object};
 use kybern_extensions::definition::{GROUP, PLURAL};
 use kybern_extensions::kind::custom_kind;
-use kybern_raftstore::store::Store;
+use kybern_store::store::Store;
 use kybern_supervise::{catch_unwind, restart_on_panic};
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::{BTreeMap, HashSet};

@@ -8,7 +8,7 @@ use kybern_extensions::conversion::undeclared_version_message;
 use kybern_extensions::kind::StorageFormat;
 use kybern_extensions::stored_version::{api_version, with_api_version, without_api_version};
 use kybern_json::Value;
-use kybern_raftstore::model::KeyValue;
+use kybern_store::model::KeyValue;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -8,7 +8,7 @@ use kybern_api::codec::ObjectMetaReader;
 use kybern_api::kind::KindDef;
 use kybern_api::object::{Object, PackedBytes};
 use kybern_extensions::kind::StorageFormat;
-use kybern_raftstore::model::KeyValue;
+use kybern_store::model::KeyValue;
 use std::sync::Arc;
 
 /// Encrypts stored values. A ciphertext is bound to `storage_key`, the entry's key in the store, so that it cannot be

@@ -17,7 +17,7 @@ use kybern_api::validate::endpoint_ip_error;
 use kybern_api::{net, tree};
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_json::{Value, json};
-use kybern_raftstore::store::Store;
+use kybern_store::store::Store;
 use kybern_wire::node::Server;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

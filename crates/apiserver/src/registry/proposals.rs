@@ -9,7 +9,7 @@ use kybern_api::codec::{self, EncodedObject};
 use kybern_api::error::Status;
 use kybern_api::object::Object;
 use kybern_json::Value;
-use kybern_raftstore::model::{Guard, KeyValue, MAX_TXN_BYTES, Op};
+use kybern_store::model::{Guard, KeyValue, MAX_TXN_BYTES, Op};
 use std::sync::Arc;
 
 /// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for

@@ -5,7 +5,7 @@ use crate::registry::kinds::Kind;
 use bytes::Bytes;
 use kybern_api::quota::Quota;
 use kybern_json::Value;
-use kybern_raftstore::model::KeyValue;
+use kybern_store::model::KeyValue;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;

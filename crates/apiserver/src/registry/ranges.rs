@@ -8,8 +8,8 @@ use kybern_api::kind::{AllocationRequest, Pool};
 use kybern_api::net::{ClusterCidrs, DEFAULT_SERVICE_CIDR, GROUP, IpFamily, SERVICE_CIDRS};
 use kybern_api::tree;
 use kybern_json::Value;
-use kybern_raftstore::model::{Guard, KeyValue, prefix_end};
-use kybern_raftstore::store::View;
+use kybern_store::model::{Guard, KeyValue, prefix_end};
+use kybern_store::store::View;
 use smol_str::{SmolStr, format_smolstr};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

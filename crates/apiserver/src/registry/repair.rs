@@ -20,8 +20,8 @@ use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, MANAGED_BY_LABEL};
 use kybern_api::tree;
 use kybern_client::transport::{Resource, Transport};
 use kybern_json::{Value, json};
-use kybern_raftstore::model::{Event, Guard, KeyValue, Op, Txn, WatchItem, prefix_end};
-use kybern_raftstore::store::View;
+use kybern_store::model::{Event, Guard, KeyValue, Op, Txn, WatchItem, prefix_end};
+use kybern_store::store::View;
 use std::sync::Arc;
 use std::time::Duration;
 

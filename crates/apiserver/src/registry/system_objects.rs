@@ -12,8 +12,8 @@ use kybern_api::error::Status;
 use kybern_api::kinds::by_kind;
 use kybern_client::transport::{Resource, Transport};
 use kybern_json::Value;
-use kybern_raftstore::model::WatchItem;
-use kybern_raftstore::store::{Error as StoreError, Store, Watch};
+use kybern_store::model::WatchItem;
+use kybern_store::store::{Error as StoreError, Store, Watch};
 use std::collections::BTreeSet;
 
 /// A system object and its key in the store.

@@ -12,7 +12,7 @@ use crate::request::write_options::DeleteOptions;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
 use kybern_json::Value;
-use kybern_raftstore::model::{KeyValue, Op};
+use kybern_store::model::{KeyValue, Op};
 
 /// The user needs permission for this verb, in addition to `delete`.
 const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";

@@ -23,7 +23,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::kind::Context;
 use kybern_api::object::Object;
 use kybern_json::Value;
-use kybern_raftstore::model::KeyValue;
+use kybern_store::model::KeyValue;
 
 /// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

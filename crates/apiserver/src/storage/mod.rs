@@ -21,7 +21,7 @@ use kybern_api::environment::Clock;
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use kybern_extensions::definition::{GROUP, PLURAL};
-use kybern_raftstore::store::Store;
+use kybern_store::store::Store;
 use kybern_supervise::restart_on_panic;
 use quorum::QuorumMonitor;
 use recovery::Recovery;

@@ -3,7 +3,7 @@
 
 use crate::error::retry_later;
 use kybern_api::error::Status;
-use kybern_raftstore::store::{Error, Store};
+use kybern_store::store::{Error, Store};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

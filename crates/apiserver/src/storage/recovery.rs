@@ -4,7 +4,7 @@
 use crate::cache::Caches;
 use crate::error::retry_later;
 use kybern_api::error::Status;
-use kybern_raftstore::store::{Error, Store};
+use kybern_store::store::{Error, Store};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use crate::helpers::code_and_reason;
 use crate::sockets::serve;
 use bytes::Bytes;
 use kybern_json::{Value, json};
-use kybern_raftstore::model::{Op, Txn, WatchItem};
+use kybern_store::model::{Op, Txn, WatchItem};
 use kybern_testkit::{Builder, TestServer, objects};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";

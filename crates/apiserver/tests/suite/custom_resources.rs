@@ -3,7 +3,7 @@
 use crate::reads::get_accepting;
 use crate::test_webhook::configure_hooks;
 use kybern_json::{Value, json};
-use kybern_raftstore::model::{Op, Txn};
+use kybern_store::model::{Op, Txn};
 use kybern_testkit::{TestResponse, TestServer};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

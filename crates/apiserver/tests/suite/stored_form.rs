@@ -2,7 +2,7 @@
 
 use crate::helpers::CONFIG_MAPS;
 use kybern_json::{Value, json};
-use kybern_raftstore::model::{Op, Txn};
+use kybern_store::model::{Op, Txn};
 use kybern_testkit::{TestServer, objects};
 
 fn template() -> Value {

@@ -58,7 +58,7 @@ impl Sample {
         let dir = tempfile::tempdir().unwrap();
         let (path, revision) = (dir.path().join("sample.snapshot"), store.view().revision());
         let sample = Self { _dir: dir, path, revision, keys: keys.to_bundle().unwrap(), store: store.clone() };
-        sample.write(store.snapshot());
+        sample.write(StoreSnapshot::new(&store.state()));
         sample
     }
 
@@ -69,7 +69,7 @@ impl Sample {
 
     /// Returns the content of the file with a modified header.
     pub fn file_with(&self, change: impl FnOnce(&mut Header)) -> Vec<u8> {
-        self.file(self.store.snapshot(), change)
+        self.file(StoreSnapshot::new(&self.store.state()), change)
     }
 
     fn file(&self, snapshot: StoreSnapshot, change: impl FnOnce(&mut Header)) -> Vec<u8> {

@@ -1,18 +1,11 @@
-//! The replicated state machine.
+//! Replicates the state machine of [`kybern_store`].
 //!
-//! [`state`] holds all keys in an immutable map, and [`apply`] applies transactions to it. Both are deterministic, so
-//! all members produce the same state. [`applier`] connects them to openraft, [`load`] reads the state from disk,
-//! [`snapshot`] transfers a state between members, and [`event_retention`] limits the events kept on disk.
+//! [`applier`] connects it to openraft, [`load`] reads the state from disk, [`snapshot`] transfers a state between
+//! members, and [`event_retention`] limits the events kept on disk.
 
 pub(crate) mod applier;
-pub(crate) mod apply;
 mod event_retention;
-pub(crate) mod expire;
 pub(crate) mod load;
-#[cfg(test)]
-mod model_test;
-pub(crate) mod replay_window;
-pub(crate) mod replica;
 pub(crate) mod snapshot;
-pub(crate) mod state;
-pub(crate) mod watch_hub;
+
+pub(crate) use kybern_store::state_machine::{apply, expire, replay_window, replica, state};

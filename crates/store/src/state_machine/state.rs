@@ -9,17 +9,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// The revision of an empty store, as in etcd: the first write is revision 2.
-pub(crate) const FIRST_REVISION: Revision = 1;
+pub const FIRST_REVISION: Revision = 1;
 
 /// The state at one revision.
 #[derive(Clone)]
-pub(crate) struct State {
+pub struct State {
     /// Revision of the last transaction that modified a key.
-    pub(crate) revision: Revision,
+    pub revision: Revision,
     /// All keys. Their values are shared with events and responses.
-    pub(crate) map: OrdMap<Bytes, Arc<KeyValue>>,
+    pub map: OrdMap<Bytes, Arc<KeyValue>>,
     /// Packs new values. Members may pack a value differently, which no reader can tell.
-    pub(crate) packer: Arc<Packer>,
+    pub packer: Arc<Packer>,
 }
 
 impl Default for State {
@@ -30,13 +30,13 @@ impl Default for State {
 
 impl State {
     /// Adds a key that was read from the disk or from a snapshot.
-    pub(crate) fn insert_loaded(&mut self, mut kv: KeyValue) {
+    pub fn insert_loaded(&mut self, mut kv: KeyValue) {
         kv.value = self.packer.pack(&kv.key, kv.value.to_bytes());
         self.map.insert(kv.key.clone(), Arc::new(kv));
     }
 
     /// Sets a key to `value`, or removes the key if `value` is `None`. Used both to apply an event and to undo it.
-    pub(crate) fn set(&mut self, key: &Bytes, value: Option<Arc<KeyValue>>) {
+    pub fn set(&mut self, key: &Bytes, value: Option<Arc<KeyValue>>) {
         match value {
             Some(kv) => {
                 self.map.insert(kv.key.clone(), kv);
@@ -48,7 +48,7 @@ impl State {
     }
 
     /// Undoes the events of the newest revision.
-    pub(crate) fn undo(&mut self, events: &[Event]) {
+    pub fn undo(&mut self, events: &[Event]) {
         for event in events {
             self.set(&event.key, event.previous.clone().map(Arc::new));
         }
@@ -67,7 +67,7 @@ impl State {
     /// Returns a CRC-32 of all keys with their values, revisions and versions, in key order. At any given revision, all
     /// members have the same checksum. Members that run different releases compare their checksums, so the algorithm
     /// must never change.
-    pub(crate) fn checksum(&self) -> u32 {
+    pub fn checksum(&self) -> u32 {
         let mut hash = crc32fast::Hasher::new();
         hash.update(&self.revision.to_be_bytes());
         for kv in self.map.values() {

@@ -34,7 +34,7 @@ type Deadline = Reverse<(Instant, Bytes, Revision)>;
 
 /// The expiry times of all keys with a time to live, according to this member's clock.
 #[derive(Default)]
-pub(crate) struct Deadlines {
+pub struct Deadlines {
     heap: Mutex<BinaryHeap<Deadline>>,
     /// Number of deadlines that were left after stale ones were last pruned.
     live_count: AtomicUsize,
@@ -43,7 +43,7 @@ pub(crate) struct Deadlines {
 
 impl Deadlines {
     /// Adds a deadline for each of the `keys` that has a time to live. `view` must already contain the keys.
-    pub(crate) fn add_all<'a>(&self, keys: impl Iterator<Item = &'a KeyValue>, view: &dyn View) {
+    pub fn add_all<'a>(&self, keys: impl Iterator<Item = &'a KeyValue>, view: &dyn View) {
         let mut keys = keys.filter(|kv| kv.ttl > 0).peekable();
         if keys.peek().is_none() {
             return;
@@ -108,7 +108,7 @@ fn pop_if(heap: &mut BinaryHeap<Deadline>, predicate: impl Fn(Instant) -> bool) 
 }
 
 /// Deletes expired keys while this member is the leader. Returns when the store is dropped or stopped.
-pub(crate) async fn run<S: Store>(
+pub async fn run<S: Store>(
     store: Weak<S>,
     deadlines: std::sync::Arc<Deadlines>,
     mut leadership: tokio::sync::watch::Receiver<Leadership>,

@@ -1,7 +1,6 @@
 //! A store without Raft or a disk: the same state machine, views and watches, in the memory of one process. It serves
 //! as the reference for the test suite, and as the store in the API server's tests.
 
-use crate::backup::StoreSnapshot;
 use crate::model::{KeyValue, MAX_TXN_BYTES, Revision, Txn, TxnOutcome};
 use crate::state_machine::apply::apply;
 use crate::state_machine::expire;
@@ -47,8 +46,8 @@ impl MemoryStore {
     }
 
     /// Returns all keys at the current revision.
-    pub fn snapshot(&self) -> StoreSnapshot {
-        StoreSnapshot::new(&self.replica.state())
+    pub fn state(&self) -> Arc<State> {
+        self.replica.state()
     }
 
     /// Ends every watch and refuses further requests, as a server does when it shuts down.

@@ -184,6 +184,6 @@ impl ReplayWindow {
 }
 
 /// Returns the number of bytes that an event counts towards the window's size limit.
-pub(crate) fn event_size(event: &Event) -> usize {
+pub fn event_size(event: &Event) -> usize {
     EVENT_OVERHEAD_BYTES + event.previous.as_ref().map_or(0, |kv| kv.value.len())
 }

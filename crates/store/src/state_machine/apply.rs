@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 /// The changes made by one transaction that modified the state.
 #[derive(Debug, Clone)]
-pub(crate) struct Commit {
+pub struct Commit {
     /// The revision that the transaction created.
-    pub(crate) revision: Revision,
+    pub revision: Revision,
     /// One event per changed key, in operation order.
-    pub(crate) events: Arc<[Event]>,
+    pub events: Arc<[Event]>,
 }
 
 /// Applies a transaction that the leader of term `leader_term` added to the log.
 ///
 /// All changes are staged outside the map first, so the state is left unchanged if a counter exceeds its maximum.
-pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<TxnOutcome, Error>, Option<Commit>) {
+pub fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<TxnOutcome, Error>, Option<Commit>) {
     if txn.term != 0 && txn.term < leader_term {
         return (Err(Error::StaleTerm), None);
     }

@@ -140,7 +140,7 @@ impl Txn {
     /// Returns true if the transaction permanently takes up more disk space. Deletions, counters and updates to
     /// existing keys do not count, so that nodes can renew their leases and pods can terminate even when there is no
     /// space for new objects.
-    pub(crate) fn adds_data(&self) -> bool {
+    pub fn adds_data(&self) -> bool {
         let is_existing_key = |key: &Bytes| {
             self.guards
                 .iter()

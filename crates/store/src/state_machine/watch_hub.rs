@@ -133,7 +133,6 @@ impl WatchHub {
     }
 
     /// Runs `job` while the hub is locked.
-    #[cfg(test)]
     pub(crate) fn with_lock(&self, job: impl FnOnce()) {
         let _inner = self.inner.lock();
         job();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The applied state of one member.
-pub(crate) struct Replica {
+pub struct Replica {
     view: ArcSwap<State>,
     hub: Arc<WatchHub>,
     revision: watch::Sender<Revision>,
@@ -26,7 +26,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Creates a replica from a state and the last commits that led to it.
-    pub(crate) fn new(state: State, commits: &[Commit], retention: Retention) -> Self {
+    pub fn new(state: State, commits: &[Commit], retention: Retention) -> Self {
         let deadlines = Deadlines::default();
         deadlines.add_all(state.map.values().map(|kv| &**kv), &state);
         let revision = watch::Sender::new(state.revision);
@@ -37,7 +37,7 @@ impl Replica {
 
     /// Publishes a state and the commits that led to it: first to readers, then to watchers, then to callers of
     /// `wait_for`.
-    pub(crate) fn publish(&self, state: State, commits: &[Commit]) {
+    pub fn publish(&self, state: State, commits: &[Commit]) {
         let state = Arc::new(state);
         let revision = state.revision;
         self.view.store(state.clone());
@@ -49,7 +49,7 @@ impl Replica {
 
     /// Publishes a state from an installed snapshot. This ends every watch, because the events that led to the state
     /// are unknown.
-    pub(crate) fn reset(&self, state: State) {
+    pub fn reset(&self, state: State) {
         let state = Arc::new(state);
         self.deadlines.add_all(state.map.values().map(|kv| &**kv), &*state);
         self.view.store(state.clone());
@@ -58,28 +58,27 @@ impl Replica {
     }
 
     /// Ends every watch.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.hub.stop();
     }
 
     /// Runs `job` while the watches are locked, as they are while a caller starts a watch or rebuilds an old state.
-    #[cfg(test)]
-    pub(crate) fn with_locked_watches(&self, job: impl FnOnce()) {
+    pub fn with_locked_watches(&self, job: impl FnOnce()) {
         self.hub.with_lock(job);
     }
 
     /// Returns the current state.
-    pub(crate) fn state(&self) -> Arc<State> {
+    pub fn state(&self) -> Arc<State> {
         self.view.load_full()
     }
 
     /// Returns the deadlines of the keys that expire.
-    pub(crate) fn deadlines(&self) -> &Arc<Deadlines> {
+    pub fn deadlines(&self) -> &Arc<Deadlines> {
         &self.deadlines
     }
 
     /// Returns the state at an older revision.
-    pub(crate) fn state_at(&self, revision: Revision) -> Result<Arc<State>, Error> {
+    pub fn state_at(&self, revision: Revision) -> Result<Arc<State>, Error> {
         let current = self.state();
         if current.revision == revision {
             return Ok(current);
@@ -88,27 +87,27 @@ impl Replica {
     }
 
     /// Returns a view of the state at an older revision.
-    pub(crate) fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
+    pub fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
         Ok(self.state_at(revision)?)
     }
 
     /// Starts watching a prefix at revision `from`.
-    pub(crate) fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
+    pub fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
         Ok(Box::new(self.hub.watch(prefix, from)?))
     }
 
     /// Returns the oldest revision from which a watch may start.
-    pub(crate) fn oldest_revision(&self) -> Revision {
+    pub fn oldest_revision(&self) -> Revision {
         self.hub.oldest_revision()
     }
 
     /// See [`crate::store::Store::shrink_replay_window`].
-    pub(crate) fn shrink_replay_window(&self) {
+    pub fn shrink_replay_window(&self) {
         self.hub.shrink_replay_window();
     }
 
     /// Makes idle watchers report the current revision, because a caller is about to rely on it.
-    pub(crate) fn notify_progress(&self) {
+    pub fn notify_progress(&self) {
         self.hub.notify_progress();
     }
 
@@ -116,14 +115,14 @@ impl Replica {
     ///
     /// # Errors
     /// `FutureRevision` with the current revision if the timeout expires.
-    pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
+    pub async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let result = self.wait_until_applied(revision, timeout).await;
         self.notify_progress();
         result
     }
 
     /// Like [`Self::wait_for`], but does not take the lock of the watches, so Raft's thread may call it.
-    pub(crate) async fn wait_until_applied(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
+    pub async fn wait_until_applied(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let mut revisions = self.revision.subscribe();
         let wait_result = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
         match wait_result {

@@ -72,7 +72,8 @@ pub struct Leadership {
 #[derive(Debug, Default)]
 #[must_use]
 pub struct LoadingGuard {
-    pub(crate) _guards: Arc<()>,
+    /// The reference count by which the member knows that guards exist.
+    pub _guards: Arc<()>,
 }
 
 /// A replicated store.

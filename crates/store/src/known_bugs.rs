@@ -1,11 +1,11 @@
 //! Bugs that other stores have had, deliberately built into this one. Tests switch them on, one at a time, to prove
 //! that the simulation finds them.
 //!
-//! Outside test builds, [`is_on`] always returns false, and the compiler removes the buggy code.
+//! In release builds, [`is_on`] always returns false, and the compiler removes the buggy code.
 
 /// A known bug. A variant's comment names the issue that first described the bug, if there is one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KnownBug {
+pub enum KnownBug {
     /// Log entries are acknowledged before they are synced (etcd#14370).
     AcknowledgedBeforeSync,
     /// The index of the last applied entry reaches the disk without that entry's changes (etcd#13766).
@@ -39,9 +39,9 @@ pub(crate) enum KnownBug {
     RefusedWriteApplied,
 }
 
-#[cfg(test)]
 impl KnownBug {
-    pub(crate) const ALL: [Self; 15] = [
+    /// All known bugs.
+    pub const ALL: [Self; 15] = [
         Self::AcknowledgedBeforeSync,
         Self::IndexWithoutData,
         Self::ProgressBeforeEvents,
@@ -61,12 +61,11 @@ impl KnownBug {
 }
 
 /// The environment variable that selects which bug is switched on in a test process.
-#[cfg(test)]
-pub(crate) const KNOWN_BUG_ENV: &str = "KYBERN_TEST_KNOWN_BUG";
+pub const KNOWN_BUG_ENV: &str = "KYBERN_TEST_KNOWN_BUG";
 
 /// Returns true if the bug is switched on in this process.
-#[cfg(test)]
-pub(crate) fn is_on(bug: KnownBug) -> bool {
+#[cfg(debug_assertions)]
+pub fn is_on(bug: KnownBug) -> bool {
     static SELECTED: std::sync::OnceLock<Option<KnownBug>> = std::sync::OnceLock::new();
     let selected = SELECTED.get_or_init(|| {
         let name = std::env::var(KNOWN_BUG_ENV).ok()?;
@@ -75,8 +74,9 @@ pub(crate) fn is_on(bug: KnownBug) -> bool {
     *selected == Some(bug)
 }
 
-/// Returns false: bugs can only be switched on in tests.
-#[cfg(not(test))]
-pub(crate) const fn is_on(_: KnownBug) -> bool {
+/// Returns false: bugs can only be switched on in debug builds.
+#[cfg(not(debug_assertions))]
+#[inline]
+pub const fn is_on(_: KnownBug) -> bool {
     false
 }
