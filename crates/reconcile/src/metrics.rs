@@ -1,12 +1,16 @@
 //! Controller metrics. They have the same names as in Kubernetes' client libraries, so existing dashboards and alerts
 //! work.
 
+use crate::def::Key;
+use crate::runtime::Controller;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Metrics for all controllers in a process.
@@ -16,6 +20,7 @@ pub struct ControllerMetrics {
     adds: Family<QueueLabel, Counter>,
     depth: Family<QueueLabel, Gauge>,
     queue_durations: Family<QueueLabel, Histogram, fn() -> Histogram>,
+    controllers: Arc<Mutex<Vec<Weak<Controller>>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -44,7 +49,13 @@ fn queue_duration_histogram() -> Histogram {
 impl Default for ControllerMetrics {
     fn default() -> Self {
         let queue_durations = Family::new_with_constructor(queue_duration_histogram as fn() -> Histogram);
-        Self { panics: Family::default(), adds: Family::default(), depth: Family::default(), queue_durations }
+        Self {
+            panics: Family::default(),
+            adds: Family::default(),
+            depth: Family::default(),
+            queue_durations,
+            controllers: Arc::default(),
+        }
     }
 }
 
@@ -62,6 +73,18 @@ impl ControllerMetrics {
     /// Returns how many times a controller has panicked.
     pub fn panics(&self, controller: &'static str) -> u64 {
         self.panics.get_or_create(&ControllerLabel { controller }).get()
+    }
+
+    /// Returns the keys and object names that the running controllers keep in memory, each with the controller's name.
+    /// This is slow, and meant for finding leaks.
+    pub fn held_keys(&self) -> Vec<(&'static str, Key)> {
+        self.controllers.lock().iter().filter_map(Weak::upgrade).flat_map(|controller| controller.held_keys()).collect()
+    }
+
+    pub(crate) fn add_controller(&self, controller: &Arc<Controller>) {
+        let mut controllers = self.controllers.lock();
+        controllers.retain(|other| other.strong_count() > 0);
+        controllers.push(Arc::downgrade(controller));
     }
 
     pub(crate) fn record_panic(&self, controller: &'static str) {

@@ -125,6 +125,7 @@ impl Scheduler {
                 tokio::task::yield_now().await;
                 continue;
             }
+            self.metrics.set_pod_entries(self.queue.pod_entries() + self.snapshot.pod_entries());
             let wake_at = self.queue.next_deadline();
             tokio::select! {
                 Some((kind, delta)) = receivers.other_objects.recv() => self.handle_other_object(kind, &delta),

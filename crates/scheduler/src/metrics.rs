@@ -2,6 +2,7 @@
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use smol_str::SmolStr;
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 /// The metrics shared by all scheduler instances in a process.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
+    pod_entries: Gauge,
     decision_durations: Histogram,
     attempts: Family<AttemptLabels, Histogram, fn() -> Histogram>,
     pod_wait_durations: Family<PodLabels, Histogram, fn() -> Histogram>,
@@ -52,6 +54,7 @@ fn pod_wait_histogram() -> Histogram {
 impl Default for SchedulerMetrics {
     fn default() -> Self {
         Self {
+            pod_entries: Gauge::default(),
             decision_durations: attempt_histogram(),
             attempts: Family::new_with_constructor(attempt_histogram as fn() -> Histogram),
             pod_wait_durations: Family::new_with_constructor(pod_wait_histogram as fn() -> Histogram),
@@ -68,6 +71,15 @@ impl SchedulerMetrics {
         registry.register("scheduler_scheduling_attempt_duration_seconds", help, self.attempts.clone());
         let help = "Time from a pod's arrival until it has a node.";
         registry.register("scheduler_pod_scheduling_sli_duration_seconds", help, self.pod_wait_durations.clone());
+    }
+
+    /// Returns the number of entries about pods in the scheduler's queue and snapshot, for finding leaks.
+    pub fn pod_entries(&self) -> i64 {
+        self.pod_entries.get()
+    }
+
+    pub(crate) fn set_pod_entries(&self, count: usize) {
+        self.pod_entries.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Records the duration of a decision that began at `started_at`.

@@ -14,6 +14,10 @@ pub(crate) struct Nominations {
 }
 
 impl Nominations {
+    /// Returns the number of nominated pods.
+    pub(crate) fn pod_count(&self) -> usize {
+        self.node_by_uid.len()
+    }
     /// Nominates a node for a pod.
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>, node: SmolStr) {
         self.remove(&pod.uid);

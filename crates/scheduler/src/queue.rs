@@ -103,6 +103,13 @@ impl Queue {
         Self { backoff, ..Self::default() }
     }
 
+    /// Returns the number of entries in the queue and its indexes.
+    pub(crate) fn pod_entries(&self) -> usize {
+        let unschedulable: usize = self.unschedulable.values().map(HashSet::len).sum();
+        let waiting = self.active.len() + self.by_deadline.len() + self.may_skip_backoff.len();
+        self.entries.len() + unschedulable + waiting + self.by_claim.len()
+    }
+
     /// Adds or updates a pending pod. A change to an unschedulable pod makes it ready again.
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
         let uid = pod.uid.clone();

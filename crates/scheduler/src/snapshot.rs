@@ -109,6 +109,10 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns the number of entries about placed and nominated pods.
+    pub(crate) fn pod_entries(&self) -> usize {
+        self.placed_pods.len() + self.orphaned_pods.len() + self.nominations.pod_count()
+    }
     /// Returns the number of nodes.
     pub(crate) fn node_count(&self) -> usize {
         self.slots.len()

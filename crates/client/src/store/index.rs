@@ -59,7 +59,7 @@ impl PartialEq for Index {
 pub(super) struct BuiltIndex {
     pub(super) index: Index,
     /// Pairs each value with the name of an object that has it.
-    entries: OrdSet<(SmolStr, NamespacedName)>,
+    pub(super) entries: OrdSet<(SmolStr, NamespacedName)>,
 }
 
 impl BuiltIndex {

@@ -236,6 +236,17 @@ impl Store {
         rarest.into_iter().flat_map(names_with).filter_map(|name| cursor.seek(name)).filter(is_selected).collect()
     }
 
+    /// Returns every name that the store or one of its indexes holds, with duplicates.
+    pub fn held_names(&self) -> Vec<NamespacedName> {
+        let indexes = self.indexes.iter().map(|built| &built.entries).chain(self.owners.iter().map(|o| &o.owned));
+        let mut names: Vec<NamespacedName> = indexes.flatten().map(|(_, name)| name.clone()).collect();
+        for (namespace, orphans) in self.owners.iter().flat_map(|owners| owners.orphans.iter()) {
+            names.extend(orphans.iter().map(|name| NamespacedName::new(namespace.clone(), name.clone())));
+        }
+        names.extend(self.items.keys().cloned());
+        names
+    }
+
     /// Builds an index if it does not exist yet. From then on, every change updates it.
     pub fn add_index(&mut self, index: Index) {
         if self.indexes.iter().all(|built| built.index != index) {

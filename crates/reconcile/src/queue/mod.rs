@@ -200,6 +200,11 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
         self.state.lock().finish(key, result, requeue_after, Instant::now());
         self.changed.notify_one();
     }
+    /// Returns the keys that have a state in the queue. A timer does not count, because it expires by itself.
+    pub(crate) fn held_keys(&self) -> Vec<K> {
+        let state = self.state.lock();
+        state.queued.keys().chain(state.in_progress.keys()).chain(state.histories.keys()).cloned().collect()
+    }
     /// Returns the number of keys that are waiting for a worker, excluding delayed keys.
     pub fn len(&self) -> usize {
         self.state.lock().queued.len()

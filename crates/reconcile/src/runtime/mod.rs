@@ -131,6 +131,7 @@ impl Runtime {
             informers,
             def,
         });
+        self.metrics.add_controller(&controller);
         let mut tasks = JoinSet::new();
         for (watch, informer) in controller.def.watches.iter().zip(controller.informers.iter()) {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
@@ -157,7 +158,7 @@ impl Runtime {
     }
 }
 
-struct Controller {
+pub(crate) struct Controller {
     def: ControllerDef,
     informers: Arc<[Arc<Informer>]>,
     sources: Arc<[Source]>,
@@ -174,6 +175,16 @@ struct Controller {
 }
 
 impl Controller {
+    /// Returns the keys in the controller's queue, memories and informers, each with the controller's name.
+    pub(crate) fn held_keys(&self) -> Vec<(&'static str, Key)> {
+        let mut keys = self.queue.held_keys();
+        keys.extend(self.failures.lock().keys().cloned());
+        keys.extend(self.memories.lock().keys().cloned());
+        let names = self.informers.iter().flat_map(|informer| informer.store().held_names());
+        keys.extend(names.map(|name| Key::new(name.namespace, name.name)));
+        keys.into_iter().map(|key| (self.def.name, key)).collect()
+    }
+
     /// Queues the keys that a change affects.
     fn enqueue_affected_keys(&self, key_fn: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
