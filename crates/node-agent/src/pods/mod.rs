@@ -44,6 +44,7 @@ pub mod spec;
 mod start;
 pub mod static_pods;
 pub mod status;
+pub mod status_patch;
 mod status_report;
 mod stop;
 mod swap;

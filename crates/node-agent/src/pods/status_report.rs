@@ -4,6 +4,7 @@ use super::observe::ObservedPod;
 use super::plan::PodActions;
 use super::static_pods;
 use super::status::{self, StatusContext};
+use super::status_patch::encode_status;
 use super::worker::{PodWorker, RETRY_DELAY, SyncResult};
 use super::worker_state::{StateEvent, WorkerState};
 use super::{config, resources, user_namespaces};
@@ -36,7 +37,7 @@ impl PodWorker {
             return Ok(());
         }
         let status = self.current_status(pod, observed, plan.finished);
-        self.last_report.terminations.count(pod.status.as_ref(), &status);
+        self.terminations.count(pod.status.as_ref(), &status);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             // Release the resources first, because a client may create the next pod as soon as it sees this status.
             self.release_devices().await?;
@@ -98,21 +99,7 @@ impl PodWorker {
 
     /// Writes the differences from the stored status to the API.
     async fn write_status(&mut self, pod: &Pod, status: Value) -> Result<()> {
-        let pod_revision = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
-        // This copy of the pod may be older than the last report.
-        let (revision, old) = match &self.last_report.status {
-            Some(reported) if self.last_report.revision > pod_revision => (self.last_report.revision, reported.clone()),
-            _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
-        };
-        // The server or a webhook may have altered the last report. Repeating it is useless until the pod changes.
-        let is_repeated = revision == self.last_report.revision && self.last_report.status.as_ref() == Some(&status);
-        let Some(diff) = create_merge_patch(&old, &status).filter(|_| !is_repeated) else { return Ok(()) };
-        // The patch replaces whole lists. The resource version keeps it from overwriting conditions that other clients
-        // have set in the meantime.
-        let mut patch = json!({ "metadata": { "uid": self.involved_object.uid }, "status": diff });
-        if let Some(revision) = revision {
-            patch["metadata"]["resourceVersion"] = revision.to_string().into();
-        }
+        let Some(patch) = self.last_report.patch(pod, &status)? else { return Ok(()) };
         let path = ObjectPath {
             resource: &self.context.pod_resource,
             namespace: &self.involved_object.namespace,
@@ -230,10 +217,6 @@ impl PodWorker {
         volumes::unmount_volumes(&context.paths, &uid).await?;
         user_namespaces::release(&context.paths, &uid)
     }
-}
-
-fn encode_status(status: &PodStatus) -> Result<Value> {
-    kybern_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
 }
 
 /// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 if a pod on

@@ -6,6 +6,7 @@ use super::observe::{ObservedPod, RuntimeState, observe};
 use super::plan::{self, Action, ContainerFlags, PlanInput, PodActions};
 use super::resize::{PendingResize, PodResourceState};
 use super::status::{Termination, WaitingReason};
+use super::status_patch::StatusReport;
 use super::worker_state::{StateEvent, WorkerState};
 use super::{PodContext, context, sandbox, spec, start, termination_message};
 use crate::error::{Error, Result};
@@ -97,6 +98,7 @@ pub(super) struct PodWorker {
     /// The number of consecutive failed syncs.
     consecutive_failures: u32,
     pub(super) last_report: StatusReport,
+    pub(super) terminations: TerminationCounter,
     startup: StartupTiming,
 }
 
@@ -122,15 +124,6 @@ pub(super) struct ReferenceWatches {
     generation: Option<i64>,
     /// The informers whose initial sync has not been awaited yet.
     pub(super) unsynced_informers: Vec<Arc<Informer>>,
-}
-
-/// A status that the worker has reported.
-#[derive(Default)]
-pub(super) struct StatusReport {
-    pub(super) status: Option<kybern_json::Value>,
-    /// The pod's resource version after the report.
-    pub(super) revision: Option<u64>,
-    pub(super) terminations: TerminationCounter,
 }
 
 /// The state for measuring how long a pod takes to start.
@@ -176,6 +169,7 @@ impl PodWorker {
             stop_grace_periods: HashMap::new(),
             consecutive_failures: 0,
             last_report: StatusReport::default(),
+            terminations: TerminationCounter::default(),
             startup: StartupTiming { first_seen: Instant::now(), was_running: false },
         }
     }
@@ -347,14 +341,7 @@ impl PodWorker {
     }
 
     fn decode_pod(&self, object: &Object, vanished: bool) -> Result<Pod> {
-        let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { target: "Pod", source })?;
-        // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
-        // report.
-        let is_status_outdated = self.is_static || self.last_report.revision > Some(object.revision);
-        if let Some(status) = self.last_report.status.clone().filter(|_| is_status_outdated) {
-            pod.status =
-                Some(kybern_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
-        }
+        let mut pod = self.last_report.decode_pod(object, self.is_static)?;
         if vanished && pod.metadata.deletion_timestamp.is_none() {
             // A pod that vanishes from the API was force-deleted, so it gets no grace period. For a static pod,
             // removing the manifest is a graceful deletion.
