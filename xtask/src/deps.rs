@@ -17,6 +17,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node-support", &[]),
     ("console", &[]),
     ("etcd-snapshot", &[]),
+    ("volume-jobs", &[]),
+    ("volume-data", &["volume-jobs"]),
     ("cel", &["api"]),
     ("extensions", &["api", "cel"]),
     ("raftstore", &["packed", "wire", "supervise"]),

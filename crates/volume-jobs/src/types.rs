@@ -1,0 +1,150 @@
+//! The parameters and results of jobs.
+
+use crate::Repository;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A volume to back up.
+#[derive(Clone)]
+pub struct BackupVolume {
+    /// The volume's directory. It appears as `/data` in the snapshot.
+    pub source: PathBuf,
+    /// The repository, which is created if it does not exist.
+    pub repository: Repository,
+    /// The host name that restic shows.
+    pub host: String,
+    /// The tags that restic shows.
+    pub tags: Vec<String>,
+    /// Any text to keep with the snapshot.
+    pub description: String,
+}
+
+/// The limits for capturing one moment of volumes that are in use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Capture {
+    /// A directory for copies of the files that change during the job. The copies have no names, so they disappear with
+    /// the process. Reflinks are only possible on the volumes' file system.
+    pub staging: PathBuf,
+    /// The time after which the writers are thawed, even if the capture is incomplete.
+    pub max_pause: Duration,
+    /// The space that the copies must leave free.
+    pub min_free_bytes: u64,
+}
+
+/// One backup of one volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Snapshot {
+    /// restic's ID: 64 hexadecimal digits.
+    pub id: String,
+    /// The captured moment, in milliseconds since the Unix epoch.
+    pub time: i64,
+    /// See [`BackupVolume::host`].
+    pub host: String,
+    /// See [`BackupVolume::tags`].
+    pub tags: Vec<String>,
+    /// See [`BackupVolume::description`].
+    pub description: String,
+    /// The number of entries other than directories.
+    pub files: u64,
+    /// The sum of the files' lengths.
+    pub bytes: u64,
+    /// The growth of the repository.
+    pub added_bytes: u64,
+    /// The length of the files that had to be read.
+    pub read_bytes: u64,
+    /// The time for which the writers were frozen.
+    pub pause_millis: u64,
+    /// The reason why the files may be from different moments.
+    pub inconsistent: Option<String>,
+    /// The number of entries that are missing.
+    pub skipped: u64,
+    /// The first few of them, each with the reason.
+    pub skipped_examples: Vec<String>,
+}
+
+impl Snapshot {
+    /// Returns true if the backup captured all files, at one moment.
+    pub fn is_good(&self) -> bool {
+        self.inconsistent.is_none() && self.skipped == 0
+    }
+}
+
+/// The size of a tree.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    /// The number of entries other than directories.
+    pub files: u64,
+    /// The sum of the files' lengths.
+    pub bytes: u64,
+}
+
+/// The result of a transfer, on either side.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// The number of entries other than directories.
+    pub files: u64,
+    /// The sum of the files' lengths.
+    pub bytes: u64,
+    /// The amount of file content that the receiver lacked.
+    pub sent_bytes: u64,
+    /// The reason why the copy may not be one moment of the source.
+    pub inconsistent: Option<String>,
+}
+
+/// The share of a repository's data that a check reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subset {
+    /// The number of the share, modulo `count`.
+    pub index: u32,
+    /// The number of shares. With 0, only the structure is checked.
+    pub count: u32,
+}
+
+impl Subset {
+    /// All data.
+    pub const ALL: Self = Self { index: 0, count: 1 };
+}
+
+/// The findings of a check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckReport {
+    /// The paths of the repository's files that this check found altered or missing.
+    pub damaged_files: Vec<String>,
+    /// The IDs of all snapshots that cannot be restored in full. A later backup of the same data heals them.
+    pub damaged_snapshots: Vec<String>,
+}
+
+/// The progress of a job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The current phase.
+    pub phase: Phase,
+    /// The bytes that this phase has handled.
+    pub bytes: u64,
+    /// The expected final value of `bytes`, or 0 if it is unknown.
+    pub total_bytes: u64,
+}
+
+/// A phase of a job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// Opening the repository, or measuring the volume.
+    #[default]
+    Starting,
+    /// Storing files in a repository.
+    Uploading,
+    /// Copying the files that are changing.
+    Capturing,
+    /// Writing files from a repository.
+    Restoring,
+    /// Sending or receiving files.
+    Copying,
+}
+
+impl std::fmt::Display for Phase {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(self, formatter)
+    }
+}

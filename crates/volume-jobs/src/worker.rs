@@ -1,0 +1,162 @@
+//! The jobs.
+
+use crate::protocol::{self, Job, Operation};
+use crate::{BackupVolume, Capture, CheckReport, Error, Observer, Repository, Result, session};
+use crate::{Snapshot, Subset, Totals, Transfer};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+/// The size of the buffer for each direction of a transfer.
+const RELAY_BUFFER: usize = 256 << 10;
+
+/// Runs each job in a new child process. The child ends when the job's future is dropped, or when the parent dies.
+#[derive(Debug, Clone)]
+pub struct Worker {
+    /// The program to start.
+    pub program: PathBuf,
+    /// The allocated memory, in bytes, at which the job fails. The need grows with the number of files and the size of
+    /// the largest directory. The page cache does not count, because short pauses depend on it.
+    pub memory_limit: u64,
+}
+
+impl Default for Worker {
+    fn default() -> Self {
+        Self { program: "/proc/self/exe".into(), memory_limit: 1 << 30 }
+    }
+}
+
+impl Worker {
+    /// Backs up one moment of all `volumes`, and returns their snapshots in the same order.
+    pub async fn backup(
+        &self,
+        volumes: Vec<BackupVolume>,
+        capture: Capture,
+        observer: &dyn Observer,
+    ) -> Result<Vec<Snapshot>> {
+        let (mut sources, mut repositories) = (Vec::new(), Vec::new());
+        for BackupVolume { source, repository, host, tags, description } in volumes {
+            sources.push((source, Snapshot { host, tags, description, ..Snapshot::default() }));
+            repositories.push(repository);
+        }
+        let result = session::run(self, Job::Backup(sources, capture), &repositories, Stdio::null(), observer).await?;
+        Ok(protocol::decode(&result)?)
+    }
+
+    /// Restores a snapshot into an empty or missing directory, and syncs it. Nobody else may have access to the
+    /// directory meanwhile. A failure leaves a part of the files behind.
+    pub async fn restore(
+        &self,
+        repository: &Repository,
+        snapshot: &str,
+        destination: impl AsRef<Path>,
+        observer: &dyn Observer,
+    ) -> Result<Totals> {
+        let job = Job::Restore(snapshot.to_owned(), destination.as_ref().to_owned());
+        self.run(job, repository, observer).await
+    }
+
+    /// Returns the readable snapshots, oldest first.
+    pub async fn list(&self, repository: &Repository) -> Result<Vec<Snapshot>> {
+        self.run(Job::List, repository, &()).await
+    }
+
+    /// Removes snapshots, if they exist. Their data stays until it is pruned.
+    pub async fn forget(&self, repository: &Repository, ids: Vec<String>) -> Result<()> {
+        for id in ids {
+            if id.len() != 64 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+                return Err(Error::other(format!("cannot remove the snapshot {id:?}: the ID is invalid")));
+            }
+            repository.perform(&format!("snapshots/{id}"), Operation::Remove, Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Marks unused data that is older than `grace`, and deletes the data that was marked at least `grace` ago. Backups
+    /// and restores that take less than `grace` may run meanwhile, but no other prune or check.
+    ///
+    /// Fails while a damaged snapshot exists, because the rest of its files would be lost.
+    pub async fn prune(&self, repository: &Repository, grace: Duration) -> Result<()> {
+        self.run(Job::Prune(grace), repository, &()).await
+    }
+
+    /// Checks the structure of all snapshots, and reads a share of the data. Altered files are moved to `damaged/` and
+    /// leave the index, so that the next backup stores their data again.
+    pub async fn check(&self, repository: &Repository, subset: Subset) -> Result<CheckReport> {
+        self.run(Job::Check(subset), repository, &()).await
+    }
+
+    /// Sends a directory to [`receive`](Self::receive) at the other end of `stream`. Without `capture`, any change
+    /// during the transfer makes it inconsistent. A file that cannot be read is an error.
+    pub async fn send(
+        &self,
+        source: impl AsRef<Path>,
+        capture: Option<Capture>,
+        stream: impl AsyncRead + AsyncWrite + Send,
+        observer: &dyn Observer,
+    ) -> Result<Transfer> {
+        let job = Job::Send(source.as_ref().to_owned(), capture);
+        self.transfer(job, stream, observer).await
+    }
+
+    /// Makes a directory equal to the sender's, and syncs it. Nobody else may have access to the directory until the
+    /// last transfer has ended. It must be empty or missing, unless an earlier transfer has created `state_file`.
+    pub async fn receive(
+        &self,
+        destination: impl AsRef<Path>,
+        state_file: impl AsRef<Path>,
+        stream: impl AsyncRead + AsyncWrite + Send,
+        observer: &dyn Observer,
+    ) -> Result<Transfer> {
+        let job = Job::Receive(destination.as_ref().to_owned(), state_file.as_ref().to_owned());
+        self.transfer(job, stream, observer).await
+    }
+
+    async fn run<T: DeserializeOwned>(&self, job: Job, repository: &Repository, observer: &dyn Observer) -> Result<T> {
+        let result = session::run(self, job, std::slice::from_ref(repository), Stdio::null(), observer).await?;
+        Ok(protocol::decode(&result)?)
+    }
+
+    async fn transfer(
+        &self,
+        job: Job,
+        stream: impl AsyncRead + AsyncWrite,
+        observer: &dyn Observer,
+    ) -> Result<Transfer> {
+        let (socket, peer) = session::socket_pair()?;
+        let relayed = async {
+            relay(socket, stream).await;
+            Ok::<(), Error>(())
+        };
+        let (result, ()) = tokio::try_join!(session::run(self, job, &[], peer, observer), relayed)?;
+        Ok(protocol::decode(&result)?)
+    }
+}
+
+/// Connects a worker with its peer until the worker's output ends. The worker reports a broken connection.
+async fn relay(socket: UnixStream, stream: impl AsyncRead + AsyncWrite) {
+    let (from_worker, to_worker) = socket.into_split();
+    let (from_peer, to_peer) = tokio::io::split(stream);
+    let inbound = async {
+        forward(from_peer, to_worker).await;
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = forward(from_worker, to_peer) => {}
+        () = inbound => {}
+    }
+}
+
+async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    let mut buffer = vec![0u8; RELAY_BUFFER];
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        if to.write_all(&buffer[..length]).await.is_err() || to.flush().await.is_err() {
+            break;
+        }
+    }
+    let _ = to.shutdown().await;
+}
