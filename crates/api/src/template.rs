@@ -33,4 +33,11 @@ mod tests {
         normalize(&mut new);
         assert_eq!(old, new);
     }
+
+    #[test]
+    fn an_outdated_service_account_alias_is_overwritten() {
+        let mut template = json!({"spec": {"serviceAccountName": "new", "serviceAccount": "old"}});
+        normalize(&mut template);
+        assert!(template["spec"]["serviceAccount"] == "new" && template["spec"]["serviceAccountName"] == "new");
+    }
 }

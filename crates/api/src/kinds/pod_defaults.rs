@@ -73,12 +73,11 @@ pub(crate) fn set_pod_only_defaults(spec: &mut Value) {
     }
 }
 
-/// If only one of `serviceAccountName` and its older alias `serviceAccount` is set, copies its value to the other.
+/// Makes `serviceAccountName` and its older alias `serviceAccount` agree. The alias counts only if it is set alone.
 fn sync_service_account_fields(spec: &mut Value) {
     for (from, to) in [("serviceAccountName", "serviceAccount"), ("serviceAccount", "serviceAccountName")] {
-        if is_unset(spec.get(to)) && !is_unset(spec.get(from)) {
-            let name = text(spec, from).to_owned();
-            set_default(spec, to, name);
+        if !is_unset(spec.get(from)) && text(spec, from) != text(spec, to) {
+            spec[to] = Value::from(text(spec, from));
         }
     }
 }
