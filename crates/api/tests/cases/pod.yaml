@@ -569,10 +569,6 @@ cases:
   subresource: status
   update: [[/status/qosClass, Guaranteed]]
   expect: ['status.qosClass: Invalid value: "Guaranteed": field is immutable']
-- name: the QoS class of a mirror pod may change
-  set: [[/metadata/annotations, {kubernetes.io/config.mirror: hash}], [/spec/nodeName, node-1]]
-  subresource: status
-  update: [[/status/qosClass, Guaranteed]]
 - name: an invalid condition type and host IPs that contradict each other
   subresource: status
   update: [[/status, {conditions: [{type: a b, status: "True"}], hostIP: 192.0.2.1, hostIPs: [{ip: 192.0.2.2}]}]]

@@ -102,10 +102,8 @@ impl Strategy for Pod {
             "status" => {
                 let (status, old_status) = (root.field("status"), old_root.field("status"));
                 pod_status::validate(&status, &old_status, spec.value, out);
-                // An agent reports the class of a static pod's manifest, but a LimitRange can give the mirror pod
-                // another class.
                 let old_class = old_status.field("qosClass");
-                if old_class.is_set() && !is_mirror_pod(old_pod) {
+                if old_class.is_set() {
                     status.field("qosClass").immutable(&old_class, out);
                 }
             }

@@ -3,6 +3,7 @@
 use super::container_statuses;
 use crate::kind::Causes;
 use crate::meta::names;
+use crate::static_pods::is_mirror_pod;
 use crate::tree;
 use crate::validate::field::DuplicateChecker;
 use crate::validate::{Field, validate_ip};
@@ -21,7 +22,9 @@ const CONTAINER_LISTS: [(&str, &str); 3] = [
 /// `podIPs` agree. If they contradict each other, `podIP` takes precedence, because older clients set only that field.
 pub(super) fn prepare(pod: &mut Value, old_pod: &Value) {
     let old_class = tree::text(old_pod, "status.qosClass");
-    if tree::text(pod, "status.qosClass").is_empty() && !old_class.is_empty() {
+    // An agent reports the class of a static pod's manifest, but a LimitRange can give the mirror pod another class.
+    // Rejecting that report would freeze the pod's status.
+    if (tree::text(pod, "status.qosClass").is_empty() || is_mirror_pod(old_pod)) && !old_class.is_empty() {
         set_status_field(pod, "qosClass", old_class.into());
     }
     for key in ["observedGeneration", "resourceClaimStatuses", "extendedResourceClaimStatus"] {
@@ -187,5 +190,13 @@ mod tests {
             prepare(&mut pod, &old_pod);
             assert_eq!(pod["status"], expected);
         }
+    }
+
+    #[test]
+    fn a_mirror_pod_keeps_its_qos_class() {
+        let metadata = json!({"annotations": {"kubernetes.io/config.mirror": "hash"}});
+        let mut pod = json!({"status": {"qosClass": "BestEffort"}});
+        prepare(&mut pod, &json!({"metadata": metadata, "status": {"qosClass": "Burstable"}}));
+        assert_eq!(pod["status"]["qosClass"], "Burstable");
     }
 }
