@@ -27,7 +27,7 @@ pub fn usage(pod: &Value) -> ResourceList {
 }
 
 /// Returns the larger of a pod's desired and actual amounts, so that a resize releases quota only once it has taken
-/// effect.
+/// effect. If the resize is infeasible, only the actual amounts count.
 fn held_resources(pod: &Value, list_name: &str) -> ResourceList {
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let statuses = ["containerStatuses", "initContainerStatuses"].into_iter().flat_map(|key| tree::list(status, key));
@@ -39,13 +39,30 @@ fn held_resources(pod: &Value, list_name: &str) -> ResourceList {
         }
         amounts
     });
-    raise_to_at_least(&mut actual, &peak_container_resources(spec, list_name));
+    let is_infeasible = is_resize_infeasible(pod);
+    if !is_infeasible {
+        raise_to_at_least(&mut actual, &peak_container_resources(spec, list_name));
+    }
     let mut held = with_pod_level_resources(actual, spec, list_name);
     // The status has totals for all resources, but only those that the pod itself declares can be resized as a whole.
     let mut totals = declared_resources(status, list_name);
     totals.retain(|name, _| spec["resources"][list_name].get(name.as_str()).is_some());
-    raise_to_at_least(&mut held, &totals);
+    if is_infeasible {
+        held.extend(totals);
+    } else {
+        raise_to_at_least(&mut held, &totals);
+    }
     held
+}
+
+/// True if the node has found the current spec infeasible. A verdict on an earlier spec does not count, because the next
+/// resize would then escape the quota.
+fn is_resize_infeasible(pod: &Value) -> bool {
+    tree::list(pod, "status.conditions").iter().any(|condition| {
+        condition["type"] == "PodResizePending"
+            && condition["reason"] == "Infeasible"
+            && tree::int(condition, "observedGeneration") == tree::int(pod, "metadata.generation")
+    })
 }
 
 /// Returns the time after which a terminating pod no longer uses quota, so that a pod on an unreachable node does not

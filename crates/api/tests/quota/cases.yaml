@@ -103,3 +103,23 @@
   object: {}
   quota: {spec: {hard: {secrets: "1"}, scopes: [Terminating]}}
   counted: {}
+- name: an infeasible resize counts with the actual resources
+  kind: Pod
+  object:
+    metadata: {generation: 2}
+    spec: {containers: [{name: c, resources: {requests: {cpu: "8"}}}]}
+    status:
+      conditions: [{type: PodResizePending, status: "True", reason: Infeasible, observedGeneration: 2}]
+      containerStatuses: [{name: c, resources: {requests: {cpu: "1"}}}]
+  quota: {spec: {hard: {cpu: "9"}}}
+  counted: {cpu: "1"}
+- name: a resize after an infeasible one is charged
+  kind: Pod
+  object:
+    metadata: {generation: 3}
+    spec: {containers: [{name: c, resources: {requests: {cpu: "8"}}}]}
+    status:
+      conditions: [{type: PodResizePending, status: "True", reason: Infeasible, observedGeneration: 2}]
+      containerStatuses: [{name: c, resources: {requests: {cpu: "1"}}}]
+  quota: {spec: {hard: {cpu: "9"}}}
+  counted: {cpu: "8"}
