@@ -23,6 +23,11 @@ pub const CLIENT_CA_KEY: &str = "client-ca-file";
 pub const SERVING_BUNDLE_PREFIX: &str = "kubernetes.io:kube-apiserver-serving:";
 /// The annotation in which a Node reports the last rotation step that it has completed.
 pub const GENERATION_ANNOTATION: &str = "kybern.io/certificates";
+/// The `bootID` of a Node that was imported, until its agent reports. Its `machineID` holds the public key for
+/// [`MACHINE_PROOF_ANNOTATION`].
+pub const IMPORTED_BOOT_ID: &str = "imported";
+/// The annotation with which a CertificateSigningRequest proves that it comes from the machine of an imported Node.
+pub const MACHINE_PROOF_ANNOTATION: &str = "kybern.io/machine-proof";
 /// The user group for nodes whose certificate has expired. Its members may only request a new certificate.
 pub const EXPIRED_NODES_GROUP: &str = "kybern:expired-nodes";
 /// The user group that servers use to authenticate to each other. Nodes accept requests from its members without

@@ -34,8 +34,23 @@ cases:
   - name: a join token cannot replace an existing node even if that node is unreachable
     key: first
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}]}}}
-    want: [{event: "Warning NodeExists: Node n1 already exists, and a join token cannot replace it: delete the Node, or approve this request if the new machine replaces the node"}]
-  - {name: a join token claims an imported node, key: first, with: {Node n1: {status: {nodeInfo: {bootID: imported}}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io first /approval}]}
+    want: &exists [{event: "Warning NodeExists: Node n1 already exists, and a join token cannot replace it: delete the Node, or approve this request if the new machine replaces the node"}]
+  - name: an imported node's machine claims it
+    key: first
+    with: &own-machine
+      Node n1: &imported {status: {nodeInfo: {bootID: imported, machineID: key of m1}}}
+      CertificateSigningRequest first: {metadata: {annotations: {kybern.io/machine-proof: m1}}}
+    want: [{patch: certificatesigningrequests.certificates.k8s.io first /approval}]
+  - {name: a join token alone claims no imported node, key: first, with: {Node n1: *imported}, want: *exists}
+  - name: another machine claims no imported node
+    key: first
+    with: {Node n1: *imported, CertificateSigningRequest first: {metadata: {annotations: {kybern.io/machine-proof: m2}}}}
+    want: *exists
+  - name: a machine ID that a clone has published claims no imported node
+    key: first
+    objects: [{kind: Node, metadata: {name: clone}, status: {nodeInfo: {machineID: m1}}}]
+    with: *own-machine
+    want: *exists
   - {name: a node renews its own certificate, key: renewed, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
   - {name: a node renews its own expired certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {groups: ["kybern:expired-nodes"]}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
   - {name: an expired node cannot renew another node's certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {username: "system:node:n2", groups: ["kybern:expired-nodes"]}}}, want: []}

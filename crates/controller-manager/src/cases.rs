@@ -129,6 +129,9 @@ impl CertificateSigner for FakeSigner {
     fn sign_jws(&self, id: &str, secret: &str, text: &str) -> Option<String> {
         Some(format!("{text} by {id}.{secret}"))
     }
+    fn verify_machine_proof(&self, key: &str, _request: &[u8], proof: &str, published_ids: &[String]) -> bool {
+        key == format!("key of {proof}") && published_ids.iter().all(|id| id != proof)
+    }
     fn is_server_on_other_machine(&self, host: &str, node: &str, machine_id: &str) -> bool {
         self.servers.get(host).is_some_and(|server| *server != format!("{node} on {machine_id}"))
     }

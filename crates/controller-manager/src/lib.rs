@@ -99,6 +99,11 @@ pub trait CertificateSigner: Send + Sync {
     fn sign_jws(&self, _id: &str, _secret: &str, _text: &str) -> Option<String> {
         None
     }
+    /// Returns true if the machine with this public key has made the proof for this request, and its ID is not among
+    /// those that Nodes have published.
+    fn verify_machine_proof(&self, _key: &str, _request: &[u8], _proof: &str, _published_ids: &[String]) -> bool {
+        false
+    }
     /// Returns true if clients may reach a server on another machine than the node's at `host`. A node that shares a
     /// machine with a server has the server's name and machine ID.
     fn is_server_on_other_machine(&self, _host: &str, _node: &str, _machine_id: &str) -> bool {

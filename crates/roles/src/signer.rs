@@ -53,6 +53,10 @@ impl CertificateSigner for ClusterSigner {
         Some(kybern_authn::detached_signature(id, secret, text))
     }
 
+    fn verify_machine_proof(&self, key: &str, request: &[u8], proof: &str, published_ids: &[String]) -> bool {
+        kybern_authn::pki::machine_proof::verify(key, request, proof, published_ids)
+    }
+
     fn is_server_on_other_machine(&self, host: &str, node: &str, machine_id: &str) -> bool {
         let is_node = |member: &MemberInfo| shares_machine(member, node, machine_id);
         is_server_elsewhere(&self.members.borrow(), self.cert_manager.has_api_name(host), host, is_node)

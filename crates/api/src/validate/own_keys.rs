@@ -44,6 +44,7 @@ const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
     ("load-balancer-ips", ANNOTATIONS, SERVICE, check_addresses),
     ("load-balancer-pool", ANNOTATIONS, SERVICE, check_load_balancer),
     ("local-path", ANNOTATIONS, NODE, UNCHECKED),
+    ("machine-proof", ANNOTATIONS, ("certificates.k8s.io", "CertificateSigningRequest"), UNCHECKED),
     ("manifest", ANNOTATIONS, ANY_KIND, UNCHECKED),
     ("manifest", LABELS, ("", "Secret"), UNCHECKED),
     ("node", ANNOTATIONS, ("", "PersistentVolume"), UNCHECKED),

@@ -10,6 +10,7 @@ mod files;
 mod front_proxy;
 mod keys;
 mod kubeconfig;
+pub mod machine_proof;
 mod pod_certificate;
 mod pod_key;
 mod request;

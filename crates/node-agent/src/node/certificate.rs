@@ -6,7 +6,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kybern_api::certificates;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::Reason;
-use kybern_authn::pki::IssuedCertificate;
+use kybern_authn::pki::{IssuedCertificate, machine_proof};
 use kybern_client::informer::Informer;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
@@ -259,7 +259,11 @@ async fn request_certificate(
     let name = format!("node-csr-{}", ids.uid());
     let resource = Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests");
     let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
-    let body = signing_request_object(&name, &csr, is_serving);
+    let mut body = signing_request_object(&name, &csr, is_serving);
+    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    if !is_serving && let Some(proof) = machine_proof::sign(&machine_id, csr.as_bytes()) {
+        body["metadata"]["annotations"][certificates::MACHINE_PROOF_ANNOTATION] = proof.into();
+    }
     create_signing_request(&Writer::new(transport.clone(), "kybern-agent", 0), path, &body).await?;
     let warning = approval_warning(node, &name, is_serving);
     let pem = wait_for_certificate(transport, resource, &name, &warning).await?;

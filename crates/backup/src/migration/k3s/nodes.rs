@@ -4,12 +4,12 @@
 
 use crate::migration::filter::{reset_pod_status, retain_in_metadata};
 use ipnet::IpNet;
+use kybern_api::certificates::IMPORTED_BOOT_ID;
 use kybern_api::net::ClusterCidrs;
 use kybern_api::tree::{list, text};
+use kybern_authn::pki::machine_proof;
 use kybern_json::{Value, json};
 
-/// The CSR approver lets a join token claim a Node with this boot ID. The agent's first status replaces it.
-const UNCLAIMED_BOOT_ID: &str = "imported";
 /// The domains of the annotations that describe the old agent.
 const OLD_AGENT_DOMAINS: [&str; 5] =
     ["k3s.io", "etcd.k3s.cattle.io", "flannel.alpha.coreos.com", "alpha.kubernetes.io", "csi.volume.kubernetes.io"];
@@ -58,8 +58,9 @@ impl KeptNodes {
         }
         // Typed clients require all fields of `nodeInfo`, so it stays.
         node["status"] = json!({"nodeInfo": node["status"]["nodeInfo"]});
-        node["status"]["nodeInfo"]["bootID"] = UNCLAIMED_BOOT_ID.into();
-        node["status"]["nodeInfo"]["machineID"] = "".into();
+        node["status"]["nodeInfo"]["bootID"] = IMPORTED_BOOT_ID.into();
+        let key = machine_proof::public_key(text(node, "status.nodeInfo.machineID"));
+        node["status"]["nodeInfo"]["machineID"] = key.unwrap_or_default().into();
         Ok(())
     }
 

@@ -4,11 +4,11 @@ use super::request::{CertificateRequest, has_exact_usages};
 use super::serving::{Owner, find_owner, frees_address};
 use super::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
-use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{Node, Service};
-use kybern_api::certificates::EXPIRED_NODES_GROUP;
+use kybern_api::certificates::{EXPIRED_NODES_GROUP, IMPORTED_BOOT_ID, MACHINE_PROOF_ANNOTATION};
 use kybern_api::net::ClusterCidrs;
-use kybern_client::store::Delta;
+use kybern_client::store::{Delta, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, patch_object, reference};
@@ -75,7 +75,7 @@ fn plan(
     if ["Approved", "Denied", "Failed"].iter().any(|c| has_condition(&csr, c)) {
         return Ok(plan);
     }
-    match review_request(context.view, &csr.spec, service_cidrs, signer)? {
+    match review_request(context.view, &csr, service_cidrs, signer)? {
         Approval::Approved(message) => {
             let mut approved = csr.clone();
             add_condition(context, &mut approved, "Approved", "AutoApproved", message);
@@ -92,19 +92,26 @@ fn plan(
     Ok(plan)
 }
 
-/// Returns true if a Node exists, unless `kybern import` has created it and no agent has reported for it yet.
-fn is_claimed(view: &View, name: &str) -> Result<bool, Error> {
-    let Some(item) = view.get::<Node>("", name) else { return Ok(false) };
-    let node: Node = decode(item)?;
-    Ok(node.status.and_then(|status| status.node_info).is_none_or(|info| info.boot_id != "imported"))
+/// Returns true if a Node exists, unless it was imported, no agent has reported for it yet, and the request comes from
+/// its machine.
+fn is_taken(view: &View, name: &str, csr: &CertificateSigningRequest, signer: &dyn CertificateSigner) -> bool {
+    let Some(item) = view.get::<Node>("", name) else { return false };
+    let node_info = |item: &Item| decode::<Node>(item).ok()?.status?.node_info;
+    let imported = node_info(item).filter(|info| info.boot_id == IMPORTED_BOOT_ID);
+    let proof = csr.metadata.annotations.as_ref().and_then(|annotations| annotations.get(MACHINE_PROOF_ANNOTATION));
+    let (Some(imported), Some(proof)) = (imported, proof) else { return true };
+    let published_ids: Vec<String> =
+        view.of::<Node>().iter().filter_map(node_info).map(|info| info.machine_id).collect();
+    !signer.verify_machine_proof(&imported.machine_id, &csr.spec.request.0, proof, &published_ids)
 }
 
 fn review_request(
     view: &View,
-    spec: &CertificateSigningRequestSpec,
+    csr: &CertificateSigningRequest,
     service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Approval, Error> {
+    let spec = &csr.spec;
     if ![NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER].contains(&spec.signer_name.as_str()) {
         return Ok(Approval::Manual);
     }
@@ -124,7 +131,7 @@ fn review_request(
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
             // If this were approved, the holder of a join token could wait for any node to become NotReady, take over
             // the node's identity, and read its pods' Secrets.
-            (false, true) if is_claimed(view, node)? => {
+            (false, true) if is_taken(view, node, csr, signer) => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \
                      delete the Node, or approve this request if the new machine replaces the node"
