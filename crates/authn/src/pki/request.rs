@@ -6,13 +6,18 @@ use super::encode_pem;
 use super::san::San;
 use super::usage::Usages;
 use crate::error::{Error, Result};
-use aws_lc_rs::signature::{ECDSA_P521_SHA256_ASN1, ECDSA_P521_SHA384_ASN1, ECDSA_P521_SHA512_ASN1, UnparsedPublicKey};
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA512_ASN1, ECDSA_P384_SHA512_ASN1, ECDSA_P521_SHA256_ASN1, ECDSA_P521_SHA384_ASN1,
+    ECDSA_P521_SHA512_ASN1, UnparsedPublicKey,
+};
 use jiff::{SignedDuration, Timestamp};
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};
 use x509_parser::oid_registry::{
-    OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ECDSA_WITH_SHA384, OID_SIG_ECDSA_WITH_SHA512,
+    OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ECDSA_WITH_SHA384,
+    OID_SIG_ECDSA_WITH_SHA512,
 };
-use x509_parser::prelude::{FromDer, ParsedExtension, X509CertificationRequest};
+use x509_parser::prelude::{FromDer, ParsedExtension, X509CertificationRequest, X509Error};
+use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Name;
 
 /// A certificate request whose signature has been verified, which proves that the requester holds the key. The subject
@@ -50,7 +55,8 @@ impl CertificateRequest {
         if !rest.is_empty() {
             return Err(malformed("it has trailing bytes".into()));
         }
-        if !has_valid_signature(&request) {
+        let unsupported = || malformed("its key size or signature algorithm is not supported".into());
+        if !verify_signature(&request).ok_or_else(unsupported)? {
             return Err(malformed("its signature is not valid".into()));
         }
         let info = &request.certification_request_info;
@@ -87,24 +93,35 @@ impl CertificateRequest {
     }
 }
 
-/// Returns true if the request is signed by its own key. `x509_parser` verifies all key types except P-521.
+/// Returns true if the request is signed by its own key.
 pub(super) fn has_valid_signature(request: &X509CertificationRequest<'_>) -> bool {
+    verify_signature(request) == Some(true)
+}
+
+/// Checks the request's signature. Returns `None` if its key or algorithm is not supported.
+pub(super) fn verify_signature(request: &X509CertificationRequest<'_>) -> Option<bool> {
     let info = &request.certification_request_info;
     let curve = info.subject_pki.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
-    if curve != Some(OID_NIST_EC_P521) {
-        return request.verify_signature().is_ok();
-    }
+    // `x509_parser` lacks these combinations.
     let algorithms = [
-        (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P521_SHA256_ASN1),
-        (OID_SIG_ECDSA_WITH_SHA384, &ECDSA_P521_SHA384_ASN1),
-        (OID_SIG_ECDSA_WITH_SHA512, &ECDSA_P521_SHA512_ASN1),
+        (OID_EC_P256, OID_SIG_ECDSA_WITH_SHA512, &ECDSA_P256_SHA512_ASN1),
+        (OID_NIST_EC_P384, OID_SIG_ECDSA_WITH_SHA512, &ECDSA_P384_SHA512_ASN1),
+        (OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P521_SHA256_ASN1),
+        (OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA384, &ECDSA_P521_SHA384_ASN1),
+        (OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA512, &ECDSA_P521_SHA512_ASN1),
     ];
-    algorithms.into_iter().find(|(oid, _)| *oid == request.signature_algorithm.algorithm).is_some_and(
-        |(_, algorithm)| {
+    for (known_curve, oid, algorithm) in algorithms {
+        if curve == Some(known_curve) && oid == request.signature_algorithm.algorithm {
             let key = UnparsedPublicKey::new(algorithm, &info.subject_pki.subject_public_key.data);
-            key.verify(info.raw, &request.signature_value.data).is_ok()
-        },
-    )
+            return Some(key.verify(info.raw, &request.signature_value.data).is_ok());
+        }
+    }
+    match (request.verify_signature(), info.subject_pki.parsed()) {
+        (Ok(()), _) => Some(true),
+        (Err(X509Error::SignatureUnsupportedAlgorithm), _) => None,
+        (Err(_), Ok(PublicKey::RSA(key))) if !(2048..=8192).contains(&key.key_size()) => None,
+        (Err(_), _) => Some(false),
+    }
 }
 
 /// Returns all values of the attribute `oid` in an X.509 name, including those in multi-valued RDNs.
@@ -152,6 +169,17 @@ mod tests {
             CertificateRequest::from_der(&der).expect("a valid request");
             *der.last_mut().expect("a signature") ^= 1;
             assert!(CertificateRequest::from_der(&der).is_err());
+        }
+    }
+
+    #[test]
+    fn uncommon_signatures_are_verified() {
+        let requests = pem::parse_many(include_str!("uncommon_requests.pem")).expect("PEM");
+        assert_eq!(requests.len(), 3);
+        for mut der in requests.into_iter().map(pem::Pem::into_contents) {
+            CertificateRequest::from_der(&der).expect("a valid request");
+            *der.last_mut().expect("a signature") ^= 1;
+            assert!(crate::pki::check_request_pem(encode_pem("CERTIFICATE REQUEST", &der).as_bytes()).is_err());
         }
     }
 }
