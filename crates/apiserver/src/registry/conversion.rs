@@ -11,9 +11,10 @@ use crate::managed_fields::{self, ManagedFieldsEntry, OwnershipScope};
 use crate::patch::apply::check_conflicts;
 use crate::registry::writer::{ObjectWriter, StoredObject};
 use kybern_api::codec::{self, EncodedObject};
-use kybern_api::custom::CustomVersion;
 use kybern_api::error::Status;
+use kybern_api::kinds;
 use kybern_api::object::Object;
+use kybern_api::schema::SchemaNode;
 use kybern_json::{Value, json};
 use std::sync::Arc;
 
@@ -90,7 +91,7 @@ impl ObjectWriter<'_> {
     /// Takes the changed fields away from managers that wrote them in other API versions, where the fields may have
     /// other names.
     pub(super) async fn update_managers_of_other_versions(&self, obj: &mut Value, old: &Value) -> Result<(), Status> {
-        let Some(conversion) = &self.resource.kind.conversion else { return Ok(()) };
+        let Some(conversion) = &self.resource.kind.conversion else { return self.update_built_in_managers(obj, old) };
         let request_version = self.resource.api_version();
         let mut entries = managed_fields::read_entries(obj);
         let other_versions =
@@ -112,23 +113,46 @@ impl ObjectWriter<'_> {
                 Err(_) => return Ok(()),
             };
             if let [before, after] = converted_trees.as_slice() {
-                self.remove_changed_fields(custom_version.as_ref(), &version, (before, after), &mut entries)?;
+                self.remove_changed_fields(custom_version.node(), &version, (before, after), &mut entries)?;
             }
         }
         managed_fields::put_entries(obj, entries);
         Ok(())
     }
 
+    /// Does the same for the built-in kinds that have several API versions: autoscalers and events.
+    fn update_built_in_managers(&self, obj: &mut Value, old: &Value) -> Result<(), Status> {
+        let (def, served) = (self.resource.def(), self.resource.served());
+        if def.is_custom() || (def.served.len() == 1 && def.plural != "events") {
+            return Ok(());
+        }
+        let mut entries = managed_fields::read_entries(obj);
+        let defs = kinds::table().iter().filter(|other| other.kind == def.kind);
+        for (other_def, other) in defs.flat_map(|def| def.served.iter().map(move |served| (def, served))) {
+            let version = other_def.api_version(other);
+            let is_used = other.schema != served.schema && entries.iter().any(|entry| entry.api_version == version);
+            let Some(node) = other.node().filter(|_| is_used) else { continue };
+            // The conversion of the request can reorder an autoscaler's metrics, which is not the writer's change.
+            let mut old = old.clone();
+            served.convert_from_stored(&mut old);
+            served.convert_to_stored(&mut old);
+            let [before, after] = [old, obj.clone()].map(|tree| codec::served_tree(other_def, other, tree));
+            self.remove_changed_fields(&node, &version, (&before, &after), &mut entries)?;
+            managed_fields::put_entries(obj, entries.clone());
+        }
+        Ok(())
+    }
+
     /// Removes the fields that differ between `before` and `after` from the entries of the managers that use `version`.
     fn remove_changed_fields(
         &self,
-        custom_version: &dyn CustomVersion,
+        node: &SchemaNode,
         version: &str,
         (before, after): (&Value, &Value),
         entries: &mut Vec<ManagedFieldsEntry>,
     ) -> Result<(), Status> {
         let scope = OwnershipScope::of(self.resource.def(), self.subresource);
-        let changes = managed_fields::changes(custom_version.node(), Some(before), after, scope);
+        let changes = managed_fields::changes(node, Some(before), after, scope);
         let (mut in_version, others): (Vec<_>, Vec<_>) =
             std::mem::take(entries).into_iter().partition(|entry| entry.api_version == version);
         if self.options.is_apply && self.options.force != Some(true) {

@@ -2,7 +2,7 @@
 
 use crate::managed_fields::{self, WriterInfo};
 use crate::registry::kinds::Resource;
-use crate::registry::schemas::stored_schema;
+use crate::registry::schemas::{served_schema, stored_schema};
 use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::tree;
@@ -21,10 +21,16 @@ pub fn update_managed_fields(
     old: Option<&Value>,
 ) -> Result<(), Status> {
     let def = resource.def();
-    // The fields are named as in the stored form. For a custom resource, the request's version has the same names.
-    let api_version = def.api_version(if def.is_custom() { resource.served() } else { def.stored_version() });
-    let writer = WriterInfo { manager, subresource, api_version: &api_version, now };
-    managed_fields::update_managers(def, &stored_schema(resource)?, old, obj, &writer);
+    let writer = WriterInfo { manager, subresource, api_version: &resource.api_version(), now };
+    // For a custom resource, the request's version has the same field names as the tree.
+    if def.is_custom() || resource.is_stored_form() {
+        managed_fields::update_managers(def, &stored_schema(resource)?, old, obj, &writer);
+        return Ok(());
+    }
+    let convert = |tree: &Value| codec::served_tree(def, resource.served(), tree.clone());
+    let (old, mut new) = (old.map(convert), convert(obj));
+    managed_fields::update_managers(def, &served_schema(resource)?, old.as_ref(), &mut new, &writer);
+    managed_fields::put_entries(obj, managed_fields::read_entries(&new));
     Ok(())
 }
 
