@@ -25,7 +25,11 @@ pub fn render_json(resource: &Resource, page: ListPage, format: &ResponseFormat,
             let table_writer = TableWriter { resource: resource.clone(), include, now, version: format.meta_version };
             let with_columns = true;
             let header = table_writer.header(&metadata(&page), with_columns);
+            let overridden_defaults = table_writer.overridden_defaults(&page.items);
             let write = move |o: &Object, out: &mut Vec<u8>| {
+                if overridden_defaults.contains(&o.metadata.name) {
+                    return table_writer.write_unmarked(o, out).map(|()| ItemCost::Encode);
+                }
                 let cost = table_writer.cost(o);
                 table_writer.write(o, out).map(|()| cost)
             };

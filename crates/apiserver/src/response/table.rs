@@ -8,10 +8,12 @@ use crate::response::partial;
 use kybern_api::codec;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kind::{Column, KindDef};
+use kybern_api::kinds::DEFAULT_CLASS_ANNOTATIONS;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_api::table_cells::{EncodedCells, TableRow};
 use kybern_json::{Value, json};
+use smol_str::SmolStr;
 use std::cell::OnceCell;
 
 /// Renders the table rows for one resource.
@@ -62,11 +64,34 @@ impl TableWriter {
         let (def, uncached_row) = (self.resource.def(), OnceCell::new());
         // An object caches its row for one API version only. Other API versions may have different columns.
         let row = if def.is_custom() && def.storage_resource.is_some() {
-            let row = self.row(object)?;
+            let row = self.row(object, |_| {})?;
             uncached_row.get_or_init(|| row)
         } else {
-            object.metadata.table_row.get_or_try_init(|| self.row(object))?
+            object.metadata.table_row.get_or_try_init(|| self.row(object, |_| {}))?
         };
+        self.write_row(object, row, out)
+    }
+
+    /// Returns the names of the StorageClasses in a list that are marked as the default, but yield to a newer one.
+    pub(super) fn overridden_defaults(&self, items: &[Object]) -> Vec<SmolStr> {
+        let def = self.resource.def();
+        if def.group != "storage.k8s.io" || def.plural != "storageclasses" {
+            return Vec::new();
+        }
+        let is_default =
+            |class: Value| DEFAULT_CLASS_ANNOTATIONS.iter().any(|key| class["metadata"]["annotations"][*key] == "true");
+        let mut defaults: Vec<&Object> = items.iter().filter(|class| class.tree().is_ok_and(is_default)).collect();
+        // The list is sorted by name, which breaks ties.
+        defaults.sort_by_key(|class| std::cmp::Reverse(class.metadata.creation_timestamp));
+        defaults.iter().skip(1).map(|class| class.metadata.name.clone()).collect()
+    }
+
+    /// Appends the row of a StorageClass without the mark "(default)".
+    pub(super) fn write_unmarked(&self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
+        self.write_row(object, &self.row(object, |class| class["metadata"]["annotations"] = Value::Null)?, out)
+    }
+
+    fn write_row(&self, object: &Object, row: &TableRow, out: &mut Vec<u8>) -> Result<(), Status> {
         out.extend_from_slice(b"{\"cells\":");
         row.cells.write(self.now, out);
         if self.include != IncludeObjectPolicy::None {
@@ -84,9 +109,10 @@ impl TableWriter {
     }
 
     /// Computes the row of an object. This parses the whole object, so the result is cached.
-    fn row(&self, object: &Object) -> Result<TableRow, Status> {
+    fn row(&self, object: &Object, adjust: fn(&mut Value)) -> Result<TableRow, Status> {
         let def = self.resource.def();
-        let tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
+        let mut tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
+        adjust(&mut tree);
         let cells = EncodedCells::new(&def.strategy.cells(def, &tree, &object.metadata));
         Ok(TableRow { cells, metadata_len: partial::metadata_length(object)? })
     }

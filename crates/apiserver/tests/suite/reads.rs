@@ -341,3 +341,14 @@ async fn gets_from_the_cache_and_from_the_store_return_the_same_response() {
         assert_eq!(after_write.text(), from_store.text(), "{method}");
     }
 }
+
+#[tokio::test]
+async fn only_the_effective_default_storage_class_is_marked() {
+    let (server, path) = (TestServer::start().await, "/apis/storage.k8s.io/v1/storageclasses");
+    for name in ["b", "a"] {
+        let metadata = json!({"name": name, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}});
+        server.call("POST", path, &json!({"metadata": metadata, "provisioner": "example.com/p"})).await;
+    }
+    let table = get_accepting(&server, path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.json();
+    assert!(table["rows"][0]["cells"][0] == "a (default)" && table["rows"][1]["cells"][0] == "b", "{table}");
+}
