@@ -7,7 +7,7 @@ use crate::cli::{AgentArgs, ServerArgs};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Arg, Args, Command};
 use kybern_json::Map;
-use kybern_node_support::settings_file::{self, describe_syntax_error, without_empty_end};
+use kybern_settings::settings_file::{self, describe_syntax_error, without_empty_end};
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
 use serde_saphyr::Error as YamlError;

@@ -27,7 +27,7 @@ mod suggestion;
 mod unused;
 mod webhooks;
 
-pub use component_args::{FIXED_ADMISSION_PLUGINS, check_feature_gate, is_api_served, keys_set_by_kubelet_args};
+pub use component_args::keys_set_by_kubelet_args;
 pub use components::Component;
 pub use encryption::EncryptionProvider;
 pub use external::ExternalConfig;
@@ -44,10 +44,11 @@ use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
 use kybern_node_agent::addons::AddonSettings;
-use kybern_node_agent::config::KUBELET_DIR;
 use kybern_node_agent::kubelet_settings::KubeletSettings;
 use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
 use kybern_raftstore::node::ElectionTiming;
+use kybern_settings::kubernetes_flags::parse_node_ports;
+use kybern_settings::node_defaults::KUBELET_DIR;
 use kybern_support::defaults;
 use kybern_support::telemetry::TelemetryConfig;
 use local_server::LocalServer;
@@ -416,17 +417,6 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
         pair.with_context(|| format!("--{flag} {text}: must be {expected_format}"))
     };
     values.iter().map(parse).collect()
-}
-
-/// Parses the value of `--service-node-port-range`.
-///
-/// # Errors
-/// Fails unless the text is `FIRST-LAST`, with at least one port.
-pub fn parse_node_ports(text: &str) -> Result<(u16, u16)> {
-    let range = text.split_once('-').and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()));
-    // Kubernetes accepts a range that begins with 0, which is not a usable port.
-    let range = range.map(|(first, last)| (first.max(1), last)).filter(|(first, last)| first <= last);
-    range.with_context(|| format!("--service-node-port-range={text} is invalid: write it as FIRST-LAST"))
 }
 
 /// Parses a file mode such as `600` or `0640`. The mode must allow the owner to read the file.

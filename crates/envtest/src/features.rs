@@ -3,16 +3,17 @@
 
 use crate::flags::Flags;
 use anyhow::{Result, bail};
+use kybern_settings::kubernetes_flags;
 
 /// Reads both flags, and reports their unsupported entries.
 pub(crate) fn check(flags: &mut Flags) -> Result<()> {
-    check_switches(flags, "feature-gates", |gate, is_on| kybern_config::check_feature_gate(gate, is_on).is_ok())?;
+    check_switches(flags, "feature-gates", |gate, is_on| kubernetes_flags::check_feature_gate(gate, is_on).is_ok())?;
     check_switches(flags, "runtime-config", |api, is_on| {
         // This asks for all versions that the server has, not for a particular one.
         if api == "api/all" && is_on {
             eprintln!("warning: --runtime-config=api/all=true adds no alpha or beta API versions in Kybern");
         }
-        kybern_config::is_api_served(api) == is_on
+        kubernetes_flags::is_api_served(api) == is_on
     })
 }
 

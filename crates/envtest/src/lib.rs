@@ -21,7 +21,7 @@ mod simulation;
 
 use anyhow::{Context, Result};
 use flags::Flags;
-use kybern_config::cli::EnvtestCommand;
+use kybern_settings::envtest::EnvtestCommand;
 use std::path::PathBuf;
 
 const API_SERVER: &str = "kube-apiserver";

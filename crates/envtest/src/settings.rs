@@ -8,6 +8,7 @@ use kybern_admission::{Chain, ChainOptions};
 use kybern_apiserver::Config;
 use kybern_rbac::UnionAuthorizer;
 use kybern_rbac::config::AuthorizerKind;
+use kybern_settings::kubernetes_flags;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ impl Settings {
             None => SERVICE_CIDR.parse().map_err(anyhow::Error::msg)?,
         };
         if let Some(text) = flags.take::<String>("service-node-port-range")? {
-            config.ranges.node_ports = kybern_config::parse_node_ports(&text)?;
+            config.ranges.node_ports = kubernetes_flags::parse_node_ports(&text)?;
         }
         if flags.take("allow-privileged")? != Some(true) {
             flags.report_unsupported("allow-privileged", "--allow-privileged=false".into());
@@ -101,7 +102,7 @@ fn admission(flags: &mut Flags) -> Result<Chain> {
     if let Some(name) = enable.iter().find(|name| disable.contains(name)) {
         bail!("the admission plugin {name} is both enabled and disabled; remove it from one of the flags");
     }
-    enable.retain(|name| !kybern_config::FIXED_ADMISSION_PLUGINS.contains(&name.as_str()));
+    enable.retain(|name| !kubernetes_flags::FIXED_ADMISSION_PLUGINS.contains(&name.as_str()));
     for (verb, names) in [("enable", &mut enable), ("disable", &mut disable)] {
         for name in names.extract_if(.., |name| !is_known_plugin(name)) {
             flags.report_unsupported(&name, format!("--{verb}-admission-plugins={name}"));

@@ -5,7 +5,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::kinds;
 use kybern_client::transport::Resource;
 use kybern_json::Value;
-use kybern_node_support::settings_file::{decode_text, describe_syntax_error};
+use kybern_settings::settings_file::{decode_text, describe_syntax_error};
 use serde::{Deserialize, Serialize};
 use serde_saphyr::DuplicateKeyPolicy;
 use std::sync::Arc;

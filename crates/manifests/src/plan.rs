@@ -9,7 +9,7 @@ use super::record::ManifestRecord;
 use super::release_name::candidate_names;
 use super::release_records;
 use anyhow::{Context, Result, bail};
-use kybern_node_support::settings_file::read_text;
+use kybern_settings::settings_file::read_text;
 
 /// The desired state that a file describes.
 #[derive(Default)]

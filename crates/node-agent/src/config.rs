@@ -10,12 +10,11 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::zpages::SharedFlags;
 use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
+pub use kybern_settings::node_defaults::KUBELET_DIR;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// The kubelet's directory as pods see it. Manifests of CSI drivers and other plugins mount it by this name.
-pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 /// The directory, as pods see it, in which device drivers write CDI (Container Device Interface) specifications for the
 /// container runtime.
 const CDI_DIR: &str = "/var/run/cdi";

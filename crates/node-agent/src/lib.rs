@@ -16,7 +16,6 @@ pub mod cgroup;
 pub mod checkpoint;
 pub mod config;
 mod dbus;
-pub mod defaults;
 pub mod devices;
 pub mod events;
 mod ingress;
@@ -37,3 +36,4 @@ pub mod volumes;
 mod wall_clock;
 
 pub use kybern_node_runtime::error;
+pub use kybern_settings::node_defaults as defaults;

@@ -6,11 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kybern_node_runtime::Runtime;
 use kybern_node_support::fs_stats::FsStats;
+use kybern_settings::node_defaults::IMAGE_MINIMUM_GC_AGE;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The default of `--image-minimum-gc-age`.
-pub const IMAGE_MINIMUM_GC_AGE: SignedDuration = SignedDuration::from_secs(120);
 
 /// The limits on the age of unused images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

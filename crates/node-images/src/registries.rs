@@ -3,7 +3,7 @@
 use super::endpoint::RegistryEndpoint;
 use super::rewrite::RewriteRules;
 use kybern_node_runtime::error::{Error, Result};
-use kybern_node_support::settings_file;
+use kybern_settings::settings_file;
 use kybern_wire::cri as pb;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,10 @@
-//! Helpers that the node's crates share: [`inotify`] and [`directory_watcher`] report file changes, [`settings_file`]
-//! reads hand-written YAML, and [`unix_socket`] listens on and connects to Unix sockets. [`private_file`] replaces
+//! Helpers that the node's crates share: [`inotify`] and [`directory_watcher`] report file changes, and
+//! [`unix_socket`] listens on and connects to Unix sockets. [`private_file`] replaces
 //! files atomically, [`fs_stats`] measures file systems, and [`testing`] has helpers for their tests.
 
 pub mod directory_watcher;
 pub mod fs_stats;
 pub mod inotify;
 pub mod private_file;
-pub mod settings_file;
 pub mod testing;
 pub mod unix_socket;

@@ -1,8 +1,8 @@
 //! Configuration defaults, and values that cannot be configured.
 
 // These defaults are declared in the library crates that also need them.
-pub use kybern_node_agent::defaults::*;
 pub use kybern_rbac::config::{AUTHORIZED_TTL, UNAUTHORIZED_TTL};
+pub use kybern_settings::node_defaults::*;
 
 /// The DNS domain of the cluster.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";

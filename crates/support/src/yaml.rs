@@ -3,7 +3,7 @@
 use crate::output::needs_escape;
 use anyhow::Result;
 use kybern_api::codec;
-pub use kybern_node_support::settings_file::{parse as parse_yaml, read_text};
+pub use kybern_settings::settings_file::{parse as parse_yaml, read_text};
 use serde::Serialize;
 
 /// Formats a document for standard output. If that would escape some of its characters, the result is in YAML's JSON

@@ -1,7 +1,7 @@
 //! `kybern agent`: runs a node.
 
 use clap::Args;
-use kybern_node_agent::config::KUBELET_DIR;
+use kybern_settings::node_defaults::KUBELET_DIR;
 use kybern_support::defaults;
 use std::path::PathBuf;
 

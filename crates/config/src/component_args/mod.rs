@@ -10,14 +10,12 @@ mod table;
 mod tests;
 mod values;
 
-pub use switches::{check_feature_gate, is_api_served};
-pub use values::FIXED_ADMISSION_PLUGINS;
-
 use crate::file;
 use crate::lists::split_at_commas;
 use anyhow::{Result, ensure};
 use clap::ArgAction;
 use kybern_json::{Value, json};
+use kybern_settings::kubernetes_flags::{ALWAYS_ON, LACKING};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -88,8 +86,8 @@ impl TranslatedArgs {
             },
             Some(Rule::Switches(check)) => return switches::translate(self, &label, value, check),
             Some(Rule::Fixed(fixed)) if values::is_equivalent(value, fixed) => return self.redundant.push(label),
-            Some(Rule::Fixed("true")) => switches::ALWAYS_ON.into(),
-            Some(Rule::Fixed("false")) => switches::LACKING.into(),
+            Some(Rule::Fixed("true")) => ALWAYS_ON.into(),
+            Some(Rule::Fixed("false")) => LACKING.into(),
             Some(Rule::Fixed(fixed)) => format!("Kybern always uses {fixed}"),
             Some(Rule::Always(behaviour)) => format!("Kybern always {behaviour}"),
             Some(Rule::Lacks(feature)) => format!("Kybern lacks {feature}"),

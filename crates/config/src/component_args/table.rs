@@ -3,6 +3,7 @@
 use super::switches::{self, SwitchCheck};
 use super::values::{self, Converted};
 use Rule::{Always, Convert, Fixed, Instead, Key, Lacks, Switches};
+use kybern_settings::kubernetes_flags::check_feature_gate;
 
 /// The treatment of a flag or a field.
 #[derive(Clone, Copy)]
@@ -48,7 +49,7 @@ pub(super) fn find(component: &str, name: &str) -> Option<Rule> {
 }
 
 const COMMON: &[Row] = &[
-    ("feature-gates .featureGates", Switches(switches::check_feature_gate)),
+    ("feature-gates .featureGates", Switches(check_feature_gate)),
     ("v .logging.verbosity", Convert("debug", values::verbosity)),
     ("profiling contention-profiling .enableProfilingHandler .enableContentionProfiling", Fixed("false")),
     ("tls-min-version .tlsMinVersion", Fixed("VersionTLS12")),

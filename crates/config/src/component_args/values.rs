@@ -3,12 +3,10 @@
 use crate::k3s::parse_bool;
 use crate::lists::split_at_commas;
 use kybern_api::meta::time::parse_go_duration;
+use kybern_settings::kubernetes_flags::FIXED_ADMISSION_PLUGINS;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// Admission plugins of kube-apiserver that are a fixed part of Kybern's request pipeline.
-pub const FIXED_ADMISSION_PLUGINS: [&str; 4] =
-    ["MutatingAdmissionPolicy", "MutatingAdmissionWebhook", "ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"];
 /// The lowest verbosity at which Kubernetes logs debug messages.
 const DEBUG_VERBOSITY: u32 = 4;
 /// The default port of kube-proxy's health check.

@@ -5,7 +5,7 @@ use super::{Values, parse_bool};
 use crate::file::{describe_error, parse_untyped, read_text};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kybern_json::Map;
-use kybern_node_support::settings_file::{self, without_empty_end};
+use kybern_settings::settings_file::{self, without_empty_end};
 use serde::de::{Deserializer, MapAccess, Visitor};
 use std::path::{Path, PathBuf};
 

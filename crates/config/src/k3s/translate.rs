@@ -10,7 +10,7 @@ use crate::lists::split_at_commas;
 use anyhow::{Result, ensure};
 use clap::ArgAction;
 use kybern_json::Value;
-use kybern_node_support::settings_file::without_empty_end;
+use kybern_settings::settings_file::without_empty_end;
 use std::path::Path;
 
 /// Keys that have another name in Kybern, but the same values.

@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use kybern_api::meta::time::parse_go_duration;
 use kybern_node_runtime::error::{Error, Result};
-use kybern_node_support::settings_file;
+use kybern_settings::settings_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::os::unix::fs::PermissionsExt;

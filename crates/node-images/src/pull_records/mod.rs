@@ -7,6 +7,7 @@ use super::reference;
 use jiff::Timestamp;
 use kybern_node_runtime::error::{Error, Result};
 use kybern_node_support::private_file;
+use kybern_settings::node_defaults::IMAGE_VERIFICATION_POLICY;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -15,9 +16,6 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-
-/// The default of `--image-pull-credentials-verification-policy`.
-pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
 
 /// `PullRecords::allows` adds a pod's Secret to a record only while the record has fewer Secrets than this. The limit
 /// reduces disk writes in clusters with many short-lived namespaces.

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use kybern_authn::pki::ClusterKeys;
 use kybern_client::http::HttpConfig;
 use kybern_client::kubeconfig::Kubeconfig;
-use kybern_node_support::settings_file::{decode_text, without_empty_end};
+use kybern_settings::settings_file::{decode_text, without_empty_end};
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

@@ -1,8 +1,6 @@
-//! The defaults of the agent's flags that this crate needs too. The command line uses the same constants.
+//! The defaults of the agent's flags that the node's crates need too. The command line uses the same constants.
 
 use jiff::SignedDuration;
-pub use kybern_node_images::gc::IMAGE_MINIMUM_GC_AGE;
-pub use kybern_node_images::pull_records::IMAGE_VERIFICATION_POLICY;
 
 /// The default of `--cgroup-root`.
 pub const CGROUP_ROOT: &str = "kybern";
@@ -45,3 +43,9 @@ pub const CONTAINER_LOG_FILES: usize = 5;
 pub const SHUTDOWN_PERIOD: SignedDuration = SignedDuration::from_secs(30);
 /// The default of `--shutdown-grace-period-critical-pods`.
 pub const SHUTDOWN_PERIOD_CRITICAL: SignedDuration = SignedDuration::from_secs(10);
+/// The default of `--image-minimum-gc-age`.
+pub const IMAGE_MINIMUM_GC_AGE: SignedDuration = SignedDuration::from_secs(120);
+/// The default of `--image-pull-credentials-verification-policy`.
+pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
+/// The kubelet's directory as pods see it. Manifests of CSI drivers and other plugins mount it by this name.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
