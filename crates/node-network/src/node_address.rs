@@ -26,13 +26,6 @@ pub fn default_route_address(family: IpFamily) -> io::Result<IpAddr> {
     }
 }
 
-/// Returns the problem and its remedy for a node whose address no link has.
-pub fn describe_missing(address: IpAddr) -> String {
-    format!(
-        "no link has the node's address {address}; restore the address, or set --node-ip to another one and restart the agent"
-    )
-}
-
 /// Keeps `is_missing` true while no link has `address`. If `follows_default_route` is true, returns the default route's
 /// new source address once `address` is gone. A node keeps an address that still exists, so that a VPN that takes over
 /// the default route does not move the node.

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::Status;
-use kybern_node_agent::stream::HostHandler;
+use kybern_node_model::host::HostHandler;
 use kybern_supervise::restart_on_panic;
 use kybern_support::process;
 use nix::sys::signal::{Signal, raise};

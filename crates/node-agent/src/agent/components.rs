@@ -9,7 +9,7 @@ use crate::checkpoint::CheckpointStore;
 use crate::error::{Error, Result};
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::node::allocatable::NodeAllocatable;
-use crate::node::capacity::Capacity;
+use crate::node::capacity::{self, Capacity};
 use crate::node::housekeeping::Housekeeper;
 use crate::node::pressure::Pressure;
 use crate::node::shutdown::ShutdownManager;
@@ -122,7 +122,7 @@ impl Agent {
         let transport: Arc<dyn Transport> = Arc::new(components.api.clone());
         let informer_transport = Arc::new(TrimmingTransport(transport.clone()));
         let informers = SharedInformerFactory::new(informer_transport, HashMap::new(), cancel.clone());
-        let capacity = Capacity::detect(&self.config.data_dir);
+        let capacity = capacity::detect(&self.config.data_dir);
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = Cgroups::new(&self.config.cgroup_root).with_driver(components.cgroup_driver);
         if self.config.kubelet.limited_swap && !cgroups.is_version_2() {

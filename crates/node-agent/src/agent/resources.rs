@@ -9,7 +9,7 @@ use crate::devices::pod_resources::PodResourcesServer;
 use crate::devices::registration::DevicePluginHandler;
 use crate::devices::state_file::StateFile;
 use crate::error::Result;
-use crate::node::capacity::Capacity;
+use crate::node::capacity;
 use crate::node::pressure::Signal;
 use crate::plugins::PluginHandler;
 use crate::pods::Command;
@@ -31,7 +31,7 @@ impl Agent {
     /// # Errors
     /// When the policies cannot be applied on this machine.
     pub(super) fn resource_policies(&self) -> Result<ResourcePolicies> {
-        let capacity = Capacity::detect(&self.config.data_dir);
+        let capacity = capacity::detect(&self.config.data_dir);
         let reserved = |resource: &str| self.config.system_reserved.get(resource).copied().unwrap_or(Quantity::ZERO);
         let eviction_threshold = self.config.eviction_thresholds.reservation(Signal::Memory, capacity.memory);
         let reservation = NodeReservation {

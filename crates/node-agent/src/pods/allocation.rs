@@ -2,7 +2,7 @@
 
 use super::admitted_pods::PodRequests;
 use super::worker::PodWorker;
-use super::{resize, resources, spec};
+use super::{resize, resource_file, resources, spec};
 use crate::cgroup::{self, Limits};
 use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -31,7 +31,7 @@ impl PodWorker {
         if self.resources != old_resources {
             // Another pod may be waiting for resources that this one has given up.
             self.context.pod_released.notify_waiters();
-            self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
+            resource_file::save(&self.resources, &self.context.paths.pod(&self.involved_object.uid))?;
             // The first allocation is not a resize.
             if old_resources.pod_allocated.is_some() {
                 self.report_started_resize(pod);
@@ -102,7 +102,7 @@ impl PodWorker {
         self.check_pod_memory_usage(&cgroup, &limits)?;
         self.apply_pod_limits(pod, "").await?; // No container was resized.
         self.resources.pod_applied = self.resources.pod_allocated.clone();
-        self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
+        resource_file::save(&self.resources, &self.context.paths.pod(&self.involved_object.uid))
     }
 
     /// Returns the pod's cgroup and its allocated limits.
@@ -187,6 +187,6 @@ impl PodWorker {
         let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone()).unwrap_or_default();
         let applied = resize::with_inherited_limits(&container.resources.clone().unwrap_or_default(), &pod_level);
         self.resources.applied.insert(container.name.clone(), applied);
-        self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
+        resource_file::save(&self.resources, &self.context.paths.pod(&self.involved_object.uid))
     }
 }

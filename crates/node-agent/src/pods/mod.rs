@@ -5,10 +5,8 @@
 
 mod admission;
 pub mod admission_checks;
-pub mod admitted_pods;
 mod allocation;
 mod command;
-mod conditions;
 pub mod config;
 mod context;
 mod credentials;
@@ -22,7 +20,6 @@ pub mod fields;
 pub mod handlers;
 pub mod heartbeat;
 pub mod http_action;
-pub mod hugepages;
 pub mod lifecycle;
 pub(crate) mod log_collection;
 pub mod log_rotation;
@@ -32,28 +29,25 @@ mod network_cleanup;
 pub mod observe;
 mod orphans;
 mod panic_backoff;
-pub mod plan;
 pub mod pod_list;
 pub mod preempt;
 pub mod probe;
-pub mod resize;
-pub mod resources;
+mod resource_file;
 mod sandbox;
 pub mod security;
-pub mod spec;
 mod start;
 pub mod static_pods;
-pub mod status;
 pub mod status_patch;
 mod status_report;
 mod stop;
-mod swap;
 mod termination_message;
 #[cfg(test)]
 mod tests;
 pub mod user_namespaces;
 mod worker;
 mod worker_state;
+
+pub use kybern_node_model::pods::{admitted_pods, hugepages, plan, resize, resources, spec, status};
 
 use crate::error::Result;
 use crate::events::InvolvedObject;

@@ -1,6 +1,7 @@
 //! Static pods, read from manifests in a directory on the node. They run without the API server, which stores only a
 //! mirror pod for each of them.
 
+use super::spec::CONFIG_SOURCE;
 use crate::error::{Error, Result};
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::environment::Clock;
@@ -20,8 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The annotation that holds a static pod's UID.
 const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// The annotation that holds a static pod's source.
-pub(super) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The annotation that holds the time when a static pod was first seen.
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
 /// The maximum size of a manifest in bytes.

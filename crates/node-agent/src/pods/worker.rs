@@ -143,7 +143,7 @@ impl PodWorker {
         latest_pod: watch::Receiver<Option<Object>>,
         is_static: bool,
     ) -> Self {
-        let resources = PodResourceState::load(&context.paths.pod(&involved_object.uid));
+        let resources = super::resource_file::load(&context.paths.pod(&involved_object.uid));
         Self {
             is_static,
             manifest: None,

@@ -18,6 +18,7 @@ mod tcp_relay;
 pub(crate) mod tests;
 
 pub(crate) use container_checkpoint::CHECKPOINT_PATH;
+pub use kybern_node_model::host::HostHandler;
 pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
@@ -71,16 +72,6 @@ pub struct ReverseStreams {
 /// The path for requests about the `kybern` binary on this host, such as upgrades. Only servers can send them, because
 /// paths from users and from the kubelet API always begin with a slash, and this one does not.
 pub const HOST_PATH: &str = "host";
-
-/// Handles the servers' requests about the `kybern` binary on this host, such as upgrades.
-#[async_trait::async_trait]
-pub trait HostHandler: Send + Sync + 'static {
-    /// Handles a request, and returns the response as JSON.
-    ///
-    /// # Errors
-    /// When the request fails. The Status explains the cause and how to fix it.
-    async fn handle(&self, request: Bytes) -> Result<Bytes, Status>;
-}
 
 /// Handles requests for logs, exec, port-forward, metrics and so on. Its fields are the parts of the agent that the
 /// handlers use.

@@ -35,7 +35,7 @@ impl VolumeType for EmptyDirVolume {
 
 fn set_up(source: &EmptyDirVolumeSource, dir: &Path, pod: &Pod, group: Option<u32>, max_memory: i64) -> Result<()> {
     let medium = source.medium.as_deref().unwrap_or_default();
-    let (fs_type, option) = match hugepages::mount_option(medium, pod)? {
+    let (fs_type, option) = match hugepages::mount_option(medium, pod).map_err(Error::Setup)? {
         Some(page_size_option) => ("hugetlbfs", Some(page_size_option)),
         None if medium == "Memory" => ("tmpfs", size_option(source, pod, max_memory)),
         None => return ownership::create_shared_dir(dir, group),

@@ -18,7 +18,7 @@ use kybern_node_agent::devices::manager::DeviceManager;
 use kybern_node_agent::devices::notifier::PodNotifier;
 use kybern_node_agent::devices::state_file::StateFile;
 use kybern_node_agent::events::EventRecorder;
-use kybern_node_agent::node::capacity::Capacity;
+use kybern_node_agent::node::capacity::{self, Capacity};
 use kybern_node_agent::pods::admission_checks::RuntimeFeatures;
 use kybern_node_agent::pods::lookup::{ContainerLookup, RuntimeContainerLookup};
 use kybern_node_agent::pods::static_pods::StaticPodSource;
@@ -103,7 +103,7 @@ fn run_node(
         clock,
         services: informer("services"),
         node_pods: pod_informer.clone(),
-        capacity: Capacity::detect(paths.data_dir()),
+        capacity: capacity::detect(paths.data_dir()),
         allocatable: Capacity { cpu_milli: 4000, memory: 4 << 30, disk: 4 << 30, ..Default::default() },
         nodes: informer("nodes"),
         huge_page_sizes: Vec::new(),

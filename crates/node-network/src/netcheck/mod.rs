@@ -15,6 +15,7 @@ use futures::{StreamExt, stream};
 use kybern_api::error::Status;
 use kybern_api::net::ClusterCidrs;
 use kybern_json::{Value, json};
+use kybern_node_model::node::conditions::describe_missing_address;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -100,7 +101,7 @@ impl NetCheck {
                 let mut problems = match self.required_traffic(peers(query)).await {
                     Ok(traffic) => host_checks::find_problems(&traffic).await,
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                        vec![node_address::describe_missing(self.config.address)]
+                        vec![describe_missing_address(self.config.address)]
                     }
                     Err(e) => vec![format!("cannot check the firewalls: {e}")],
                 };

@@ -4,7 +4,7 @@ mod stored;
 
 pub(crate) use stored::wait_for_recreation;
 
-use super::capacity::Capacity;
+use super::capacity::{Capacity, resources};
 use super::conditions::{NodeHealth, conditions};
 use super::pressure::Pressure;
 use super::stats::MemInfo;
@@ -12,14 +12,12 @@ use crate::config::Config;
 use crate::devices::inventory::DeviceCounts;
 use crate::error::{Error, Result};
 use crate::pods::admission_checks::RuntimeFeatures;
-use crate::pods::hugepages;
 use crate::runtime::Runtime;
 use crate::volumes::local::DIRECTORY_ANNOTATION;
 use k8s_openapi::api::core::v1::Node;
 use kybern_api::environment::Clock;
 use kybern_api::error::Reason;
 use kybern_api::ingress::NODE_LABEL;
-use kybern_api::meta::quantity::Quantity;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::typed::create_merge_patch;
@@ -407,20 +405,6 @@ fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCou
         allocatable[resource.as_str()] = healthy.to_string().into();
     }
     (capacity, allocatable)
-}
-
-/// Formats resources as JSON for a node's `status.capacity` or `status.allocatable`.
-pub fn resources(capacity: &Capacity, max_pods: u32) -> Value {
-    let mut resource_list = json!({
-        "cpu": Quantity::from_milli(capacity.cpu_milli).to_string(),
-        "memory": format!("{}Ki", capacity.memory / 1024),
-        "ephemeral-storage": format!("{}Ki", capacity.disk / 1024),
-        "pods": max_pods.to_string(),
-    });
-    for (size, bytes) in &capacity.huge_pages {
-        resource_list[hugepages::resource_name(*size)] = Quantity::from_bytes(*bytes).to_string().into();
-    }
-    resource_list
 }
 
 /// Returns the node's largest images in descending order of size. Like the kubelet, it reports at most 50.

@@ -122,7 +122,7 @@ impl Thresholds {
     }
 
     /// Returns the thresholds as in the kubelet's `evictionHard`, such as `100Mi` for `memory.available`.
-    pub(crate) fn by_signal_name(&self) -> BTreeMap<&'static str, String> {
+    pub fn by_signal_name(&self) -> BTreeMap<&'static str, String> {
         let entry = |(signal, name): (Signal, &'static str)| match self.0.get(&signal)? {
             ThresholdValue::Amount(amount) => Some((name, amount.to_string())),
             ThresholdValue::Percent(percent) => Some((name, format!("{percent}%"))),
@@ -175,7 +175,7 @@ pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresh
 
 /// How long a pressure condition stays set after the shortage ends, so that new pods do not immediately cause another
 /// shortage.
-pub(crate) const PRESSURE_TRANSITION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
+pub const PRESSURE_TRANSITION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
 
 /// The time when a shortage was last observed, for each pressure condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

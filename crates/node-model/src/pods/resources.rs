@@ -56,7 +56,7 @@ pub fn pod_requests(pod: &Pod) -> (i64, i64) {
 }
 
 /// Returns a pod's own resources, unless they are empty.
-pub(crate) fn pod_level_resources(spec: &PodSpec) -> Option<&ResourceRequirements> {
+pub fn pod_level_resources(spec: &PodSpec) -> Option<&ResourceRequirements> {
     spec.resources.as_ref().filter(|own| own.requests.iter().chain(&own.limits).any(|amounts| !amounts.is_empty()))
 }
 

@@ -2,8 +2,7 @@
 //! it requests.
 
 use super::resources::{self, NodeResources};
-use super::spec;
-use super::static_pods::CONFIG_SOURCE;
+use super::spec::{self, CONFIG_SOURCE};
 use crate::cgroup::QosClass;
 use k8s_openapi::api::core::v1::{Container, Pod};
 

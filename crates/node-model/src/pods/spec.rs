@@ -6,6 +6,8 @@ use std::borrow::Cow;
 
 /// The lowest priority of system-critical pods, which are not evicted.
 pub const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
+/// The annotation that holds a static pod's source.
+pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 
 /// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn static_uid(pod: &Pod) -> Option<&str> {

@@ -11,11 +11,9 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// The resources that a resize may change.
 const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
-const STATE_FILE: &str = "resources.json";
 
 /// A pod's allocated and applied resources. They are saved in the pod's directory, so that they survive an agent
 /// restart.
@@ -55,27 +53,6 @@ pub struct AvailableResources {
     pub static_policy: Option<&'static str>,
     /// True if the node lets containers use swap.
     pub allows_swap: bool,
-}
-
-impl PodResourceState {
-    /// Loads the saved state. Returns an empty state if the file is missing or unreadable.
-    pub fn load(dir: &Path) -> Self {
-        std::fs::read(dir.join(STATE_FILE))
-            .ok()
-            .and_then(|bytes| kybern_json::from_slice(&bytes).ok())
-            .unwrap_or_default()
-    }
-    /// Stores the state.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
-    pub fn save(&self, dir: &Path) -> crate::error::Result<()> {
-        let path = dir.join(STATE_FILE);
-        let bytes =
-            kybern_json::to_vec(self).map_err(|source| crate::error::Error::Encode { target: STATE_FILE, source })?;
-        std::fs::create_dir_all(dir).map_err(crate::error::Error::file("create", dir))?;
-        std::fs::write(&path, bytes).map_err(crate::error::Error::file("write", &path))
-    }
 }
 
 /// Returns a container's resources, or empty ones if it has none.
@@ -232,7 +209,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
 
 /// Returns the message of a resize event, which lists the resources in `pod`. `stage` is `started`, `completed`,
 /// `error` or the reason why the resize is pending. `generation` is the pod's generation that requested the resize.
-pub(super) fn event_message(pod: &Pod, stage: &str, generation: i64, error: Option<&str>) -> String {
+pub fn event_message(pod: &Pod, stage: &str, generation: i64, error: Option<&str>) -> String {
     #[derive(Serialize)]
     struct Allocation {
         name: String,
@@ -476,15 +453,6 @@ mod tests {
             planned_actions(&state, &pod("500m")),
             [Action::ResizeContainer { id: "a0".into(), name: "a".into() }]
         );
-    }
-
-    #[test]
-    fn the_state_is_saved_and_loaded() {
-        let dir = tempfile::tempdir().unwrap();
-        let state = applied_state("1");
-        state.save(&dir.path().join("pod")).unwrap();
-        assert_eq!(PodResourceState::load(&dir.path().join("pod")), state);
-        assert_eq!(PodResourceState::load(dir.path()), PodResourceState::default());
     }
 
     #[test]

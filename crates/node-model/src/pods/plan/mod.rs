@@ -269,7 +269,7 @@ fn grace_period(input: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
 }
 
 /// Returns the shorter of the pod's deletion grace period and the grace period that the node imposes, in seconds.
-pub(super) fn requested_grace_period(pod: &Pod, node_grace_seconds: Option<i64>) -> Option<i64> {
+pub fn requested_grace_period(pod: &Pod, node_grace_seconds: Option<i64>) -> Option<i64> {
     [pod.metadata.deletion_grace_period_seconds, node_grace_seconds].into_iter().flatten().min()
 }
 

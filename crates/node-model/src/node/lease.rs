@@ -1,7 +1,7 @@
 //! The node's Lease, which the node controller uses as a heartbeat.
 
-use crate::error::Result;
 use kybern_api::environment::Clock;
+use kybern_api::error::Status;
 use kybern_api::lease_schedule::{next_renewal_in, node_offset};
 use kybern_api::meta::time;
 use kybern_client::transport::{MERGE_PATCH, Resource};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The duration of the lease in seconds.
-pub(crate) const LEASE_DURATION_SECONDS: i64 = 40;
+pub const LEASE_DURATION_SECONDS: i64 = 40;
 /// The delay before a failed renewal is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "kube-node-lease";
@@ -40,7 +40,7 @@ pub async fn run(
     }
 }
 
-async fn renew(writer: &Writer, node: &str, uid: &str, clock: &dyn Clock) -> Result<()> {
+async fn renew(writer: &Writer, node: &str, uid: &str, clock: &dyn Clock) -> Result<(), Status> {
     let resource = Resource::new("coordination.k8s.io", "v1", "leases");
     let spec = json!({
         "holderIdentity": node, "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": time::rfc3339_micro(clock.now()),
@@ -48,12 +48,12 @@ async fn renew(writer: &Writer, node: &str, uid: &str, clock: &dyn Clock) -> Res
     let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: node, subresource: "" };
     match writer.patch(path, MERGE_PATCH, &json!({ "spec": spec })).await {
         Err(e) if e.reason == kybern_api::error::Reason::NotFound => {}
-        other => return other.map(drop).map_err(Into::into),
+        other => return other.map(drop),
     }
     let owner = json!([{ "apiVersion": "v1", "kind": "Node", "name": node, "uid": uid }]);
     let lease = json!({
         "kind": "Lease", "apiVersion": "coordination.k8s.io/v1",
         "metadata": { "name": node, "namespace": NAMESPACE, "ownerReferences": owner }, "spec": spec,
     });
-    writer.create(ObjectPath { name: "", ..path }, &lease).await.map(drop).map_err(Into::into)
+    writer.create(ObjectPath { name: "", ..path }, &lease).await.map(drop)
 }

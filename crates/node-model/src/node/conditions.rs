@@ -4,7 +4,6 @@ use super::pressure::Pressure;
 use jiff::Timestamp;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
-use kybern_node_network::node_address;
 use std::net::IpAddr;
 
 /// The state from which the node's conditions are derived.
@@ -26,10 +25,17 @@ pub struct NodeHealth {
     pub warning: Option<&'static str>,
 }
 
+/// Returns the problem and its remedy for a node whose address no link has.
+pub fn describe_missing_address(address: IpAddr) -> String {
+    format!(
+        "no link has the node's address {address}; restore the address, or set --node-ip to another one and restart the agent"
+    )
+}
+
 /// Returns the node's conditions, given its `old` status. The heartbeat time is `now`. A condition's transition time
 /// only changes when its `status` changes.
 pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
-    let address_error = health.missing_address.map(node_address::describe_missing);
+    let address_error = health.missing_address.map(describe_missing_address);
     let network_error = match &health.runtime_network_error {
         _ if address_error.is_some() => address_error.as_deref(),
         _ if !health.network_ready => Some("waiting for the pod network"),

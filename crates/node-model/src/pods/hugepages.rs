@@ -1,7 +1,6 @@
 //! Huge pages: the machine's capacity, resource names, and the pods' requests.
 
 use super::spec;
-use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kybern_api::meta::quantity::Quantity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,11 +59,10 @@ pub fn container_requests(container: &Container) -> BTreeMap<i64, i64> {
 ///
 /// # Errors
 /// When the page size is ambiguous, or no container requests huge pages of that size.
-pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
+pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>, String> {
     let Some(suffix) = medium.strip_prefix(MEDIUM) else { return Ok(None) };
     let medium_size = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));
-    let medium_size =
-        medium_size.transpose().map_err(|_| Error::Setup(format!("medium {medium} has no valid page size")))?;
+    let medium_size = medium_size.transpose().map_err(|_| format!("medium {medium} has no valid page size"))?;
     let containers = pod.spec.iter().flat_map(|s| spec::non_ephemeral_containers(s).map(|(c, _)| c));
     let mut sizes: BTreeSet<i64> = containers.flat_map(|c| container_requests(c).into_keys()).collect();
     if let Some(medium_size) = medium_size {
@@ -75,11 +73,11 @@ pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
         (Some(size), None) => Ok(Some(format!("pagesize={}", kernel_name(size).trim_end_matches('B')))),
         (Some(_), Some(_)) => {
             let message = format!("medium: {medium} can't be used if container requests multiple huge page sizes");
-            Err(Error::Setup(message))
+            Err(message)
         }
         (None, _) => {
             let detail = "hugePages storage requested, but there is no resource request for huge pages";
-            Err(Error::Setup(format!("medium {medium}: {detail}")))
+            Err(format!("medium {medium}: {detail}"))
         }
     }
 }
@@ -124,9 +122,7 @@ mod tests {
         };
         let small = json!({"hugepages-2Mi": "4Mi"});
         let both = json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"});
-        let option = |medium: &str, requests: &kybern_json::Value| {
-            mount_option(medium, &pod(requests.clone())).map_err(|e| e.to_string())
-        };
+        let option = |medium: &str, requests: &kybern_json::Value| mount_option(medium, &pod(requests.clone()));
         let ok = |text: &str| Ok(Some(text.to_owned()));
         assert_eq!(option("HugePages", &small), ok("pagesize=2M"));
         assert_eq!(option("HugePages-1Gi", &both), ok("pagesize=1G"));

@@ -1,0 +1,6 @@
+//! A node's capacity, conditions and heartbeat.
+
+pub mod capacity;
+pub mod conditions;
+pub mod lease;
+pub mod pressure;
