@@ -2,7 +2,7 @@
 
 use crate::cli::AgentArgs;
 use anyhow::{Result, bail};
-use kybern_node_agent::addons::{
+use kybern_node_settings::addons::{
     AddonSettings, BlobCache, ContainerdSettings, NetworkOptions, PluginDirs, ProviderPaths,
 };
 use kybern_support::defaults;

@@ -5,9 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::SignedDuration;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::time::parse_go_duration;
-use kybern_node_agent::kubelet_settings::{ImageAges, KubeletSettings};
-use kybern_node_agent::node::shutdown::ShutdownPeriods;
-use kybern_node_agent::pods::log_rotation::LogLimits;
+use kybern_node_settings::kubelet::{ImageAges, KubeletSettings, LogLimits, ShutdownPeriods};
 use kybern_support::defaults;
 use std::collections::BTreeMap;
 

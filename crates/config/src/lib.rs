@@ -43,9 +43,9 @@ use components::{component_warnings, parse_components, skipped_components, split
 use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
-use kybern_node_agent::addons::AddonSettings;
-use kybern_node_agent::kubelet_settings::KubeletSettings;
-use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
+use kybern_node_settings::addons::AddonSettings;
+use kybern_node_settings::kubelet::KubeletSettings;
+use kybern_node_settings::resource_managers::ResourceManagerSettings;
 use kybern_raftstore::node::ElectionTiming;
 use kybern_settings::kubernetes_flags::parse_node_ports;
 use kybern_settings::node_defaults::KUBELET_DIR;

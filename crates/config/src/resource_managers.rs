@@ -3,7 +3,7 @@
 use super::parse_pairs;
 use crate::cli::AgentArgs;
 use anyhow::{Result, anyhow};
-use kybern_node_agent::resource_managers::settings::{ResourceManagerFlags, ResourceManagerSettings};
+use kybern_node_settings::resource_managers::{ResourceManagerFlags, ResourceManagerSettings};
 
 /// Parses the flags that configure these managers.
 pub(super) fn resolve(args: &AgentArgs) -> Result<ResourceManagerSettings> {

@@ -1,6 +1,6 @@
 use super::file::parse;
 use super::*;
-use kybern_node_agent::resource_managers::topology::TopologyPolicy;
+use kybern_node_settings::resource_managers::TopologyPolicy;
 
 fn server(args: ServerArgs) -> Result<ServerConfig> {
     ServerConfig::resolve(ServerArgs { config: "/nonexistent".into(), node_ip: Some("10.0.0.1".into()), ..args })

@@ -1,38 +1,8 @@
-//! The settings with which users add their own software to a node: runtimes, CNI plugins and credential providers.
+//! Checks the software that users add to a node: runtimes and credential providers.
 
 use crate::config::Config;
 use crate::error::Result;
 use crate::runtime::containerd_config;
-use kybern_node_images::credential_providers::CredentialProviders;
-
-pub use crate::runtime::containerd_config::ContainerdSettings;
-pub use kybern_node_images::blob_cache::BlobCache;
-pub use kybern_node_images::credential_providers::ProviderPaths;
-pub use kybern_node_network::NetworkOptions;
-pub use kybern_node_network::cni::PluginDirs;
-
-/// The settings for a node's add-ons. By default, a node has none.
-#[derive(Debug, Clone, Default)]
-pub struct AddonSettings {
-    /// The settings of the agent's containerd.
-    pub containerd: ContainerdSettings,
-    /// The parts of the network that other software provides.
-    pub network: NetworkOptions,
-    /// The location of the image credential providers, if there are any.
-    pub credential_providers: Option<ProviderPaths>,
-    /// The image content that is tried before other nodes and registries.
-    pub image_cache: Option<BlobCache>,
-}
-
-impl AddonSettings {
-    /// Reads the configuration of the image credential providers.
-    ///
-    /// # Errors
-    /// When the configuration is invalid, or a provider is not installed.
-    pub fn load_credential_providers(&self) -> Result<CredentialProviders> {
-        Ok(self.credential_providers.as_ref().map(CredentialProviders::load).transpose()?.unwrap_or_default())
-    }
-}
 
 /// Checks the files that a node's add-on settings refer to. Changes nothing.
 ///

@@ -3,13 +3,13 @@
 use crate::cgroup::CgroupDriver;
 use crate::defaults;
 use crate::error::{Error, Result};
-use crate::kubelet_settings::KubeletSettings;
 use crate::node::pressure::Thresholds;
 use crate::resource_managers::settings::ResourceManagerSettings;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::zpages::SharedFlags;
 use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
+use kybern_node_settings::kubelet::KubeletSettings;
 pub use kybern_settings::node_defaults::KUBELET_DIR;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -77,7 +77,7 @@ pub struct Config {
     /// The file with registry settings (mirrors, CAs, credentials) in k3s's format. It need not exist.
     pub registries_file: PathBuf,
     /// The settings for runtimes, CNI plugins and credential providers that the user has added.
-    pub addons: crate::addons::AddonSettings,
+    pub addons: kybern_node_settings::addons::AddonSettings,
     /// Sysctls that pods may set in addition to the safe ones.
     pub unsafe_sysctls: Vec<String>,
     /// The directory of static pod manifests.

@@ -20,7 +20,6 @@ pub mod devices;
 pub mod events;
 mod ingress;
 mod kubelet_api;
-pub mod kubelet_settings;
 mod mounts;
 pub mod node;
 pub mod peer_mirror;

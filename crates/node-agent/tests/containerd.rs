@@ -5,7 +5,7 @@
 mod support;
 
 use k8s_openapi::api::core::v1::ExecAction;
-use kybern_node_agent::addons::ContainerdSettings;
+use kybern_node_settings::addons::ContainerdSettings;
 use kybern_node_agent::cgroup::CgroupDriver;
 use kybern_node_agent::pods::handlers::{self, HandlerError, HandlerTarget};
 use kybern_node_agent::runtime::Runtime;

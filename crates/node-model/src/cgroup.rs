@@ -7,9 +7,9 @@ pub const CPU_PERIOD: i64 = 100_000;
 /// The smallest quota that the kernel accepts, in microseconds.
 const MIN_QUOTA: i64 = 1_000;
 /// The smallest number of CPU shares.
-const MIN_SHARES: i64 = 2;
+pub const MIN_SHARES: i64 = 2;
 /// The largest number of CPU shares.
-const MAX_SHARES: i64 = 262_144;
+pub const MAX_SHARES: i64 = 262_144;
 
 /// The way in which the kernel limits swap in a cgroup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

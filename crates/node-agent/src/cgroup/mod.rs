@@ -4,6 +4,7 @@
 
 mod systemd;
 
+use kybern_node_model::cgroup::{MAX_SHARES, MIN_SHARES};
 use crate::error::{Error, Result};
 use crate::{dbus, defaults};
 pub use kybern_node_model::cgroup::{

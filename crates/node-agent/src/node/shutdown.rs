@@ -3,14 +3,15 @@
 //! critical pods, so other pods' volumes are unmounted before the drivers exit.
 
 use super::logind;
+use crate::dbus;
 use crate::pods::Command;
-use crate::pods::spec::{SYSTEM_CRITICAL_PRIORITY, static_uid};
+use crate::pods::spec::static_uid;
 use crate::pods::status::Termination;
 use crate::volumes::csi::CsiVolumes;
-use crate::{dbus, defaults};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::informer::Informer;
+use kybern_node_settings::kubelet::{REPORT_MARGIN, ShutdownPeriods};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -22,47 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The traditional signal for a power failure.
 const SIGPWR: i32 = 30;
-/// The extra time after a grace period for the agent to notice and report that containers were killed.
-const REPORT_MARGIN: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to the system bus.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-
-/// The time that pods get to terminate on shutdown.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ShutdownPeriods {
-    /// One stage for ordinary pods, and one for critical pods.
-    TwoStages {
-        /// The time for both stages. Zero turns graceful shutdown off.
-        total: SignedDuration,
-        /// The part of `total` that is reserved for critical pods.
-        critical: SignedDuration,
-    },
-    /// The time for each stage, by the lowest priority of its pods.
-    ByPriority(BTreeMap<i32, SignedDuration>),
-}
-
-impl Default for ShutdownPeriods {
-    fn default() -> Self {
-        Self::TwoStages { total: defaults::SHUTDOWN_PERIOD, critical: defaults::SHUTDOWN_PERIOD_CRITICAL }
-    }
-}
-
-impl ShutdownPeriods {
-    fn stages(&self) -> BTreeMap<i32, SignedDuration> {
-        match self {
-            Self::TwoStages { total, .. } if total.is_zero() => BTreeMap::new(),
-            Self::TwoStages { total, critical } => {
-                [(0, *total - *critical), (SYSTEM_CRITICAL_PRIORITY, *critical)].into()
-            }
-            Self::ByPriority(stages) => stages.clone(),
-        }
-    }
-
-    /// Returns the longest time that all stages can take.
-    fn max_delay(&self) -> Duration {
-        self.stages().values().map(|period| period.unsigned_abs() + REPORT_MARGIN).sum()
-    }
-}
 
 /// Terminates the node's pods on shutdown.
 #[derive(Clone)]
@@ -202,6 +164,7 @@ fn find_stage(stages: &BTreeMap<i32, SignedDuration>, pod: &Pod) -> Option<i32> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pods::spec::SYSTEM_CRITICAL_PRIORITY;
     use crate::config::Paths;
     use jiff::Timestamp;
     use kybern_api::environment::FixedClock;

@@ -2,28 +2,13 @@
 //! and all but the latest are compressed.
 
 use crate::config::Paths;
-use crate::defaults;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use kybern_node_settings::kubelet::LogLimits;
 use kybern_wire::cri as pb;
 use std::path::{Path, PathBuf};
-
-/// The limits on a container's log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogLimits {
-    /// The size in bytes at which the log is rotated.
-    pub max_size: u64,
-    /// The maximum number of files, including the current one. At least 2.
-    pub max_files: usize,
-}
-
-impl Default for LogLimits {
-    fn default() -> Self {
-        Self { max_size: defaults::CONTAINER_LOG_MEBIBYTES << 20, max_files: defaults::CONTAINER_LOG_FILES }
-    }
-}
 
 /// Rotates the large logs of running containers.
 ///

@@ -6,16 +6,16 @@
 pub mod assignments;
 pub mod cpu;
 mod cpu_assignment;
-pub mod cpu_set;
 mod cpu_updates;
 pub mod machine;
 pub mod memory;
 pub mod policies;
 pub mod requests;
-pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod topology;
+
+pub use kybern_node_settings::{cpu_set, resource_managers as settings};
 
 use crate::config::Paths;
 use crate::devices::cdi;

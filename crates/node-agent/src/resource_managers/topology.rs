@@ -4,6 +4,7 @@
 //! one hint per resource, and takes the best result.
 
 use super::machine::Machine;
+pub use super::settings::TopologyPolicy;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
@@ -69,30 +70,6 @@ pub struct TopologyHint {
 
 /// The hints for a resource that no set of nodes can provide.
 pub const UNSATISFIABLE_HINTS: [TopologyHint; 1] = [TopologyHint { nodes: None, preferred: false }];
-
-/// The policy of the topology manager.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum TopologyPolicy {
-    /// Resources are not aligned.
-    #[default]
-    None,
-    /// Resources are aligned if possible.
-    BestEffort,
-    /// Rejects pods whose resources would span more NUMA nodes than necessary.
-    Restricted,
-    /// Rejects pods whose resources would span several NUMA nodes.
-    SingleNumaNode,
-}
-
-impl TopologyPolicy {
-    /// The policies by their names in Kubernetes.
-    pub const NAMES: [(&str, Self); 4] = [
-        ("none", Self::None),
-        ("best-effort", Self::BestEffort),
-        ("restricted", Self::Restricted),
-        ("single-numa-node", Self::SingleNumaNode),
-    ];
-}
 
 /// The result of merging one hint from each of a container's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

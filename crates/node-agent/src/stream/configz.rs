@@ -3,7 +3,6 @@
 
 use crate::cgroup::{CPU_PERIOD, CgroupDriver};
 use crate::config::{Config, Taint};
-use crate::node::shutdown::ShutdownPeriods;
 use crate::node::{lease, pressure, status};
 use crate::resource_managers::settings::ResourceManagerSettings;
 use crate::resource_managers::topology::TopologyPolicy;
@@ -12,6 +11,7 @@ use kybern_api::meta::time::format_go_duration;
 use kybern_json::{Map, Value, json};
 use kybern_node_images::pull_records::{AllowedImages, VerificationPolicy};
 use kybern_node_runtime::cri;
+use kybern_node_settings::kubelet::ShutdownPeriods;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

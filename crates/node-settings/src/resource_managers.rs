@@ -1,7 +1,6 @@
 //! The settings of the resource managers, with the kubelet's flag names and values.
 
-use super::cpu_set::CpuSet;
-use super::topology::TopologyPolicy;
+use crate::cpu_set::CpuSet;
 use crate::defaults;
 use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
@@ -11,6 +10,30 @@ use std::collections::BTreeMap;
 const DEFAULT_MAX_NUMA_NODES: usize = 8;
 /// The largest allowed value of `max-allowable-numa-nodes`.
 const NUMA_NODES_LIMIT: usize = 16;
+
+/// The policy of the topology manager.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TopologyPolicy {
+    /// Resources are not aligned.
+    #[default]
+    None,
+    /// Resources are aligned if possible.
+    BestEffort,
+    /// Rejects pods whose resources would span more NUMA nodes than necessary.
+    Restricted,
+    /// Rejects pods whose resources would span several NUMA nodes.
+    SingleNumaNode,
+}
+
+impl TopologyPolicy {
+    /// The policies by their names in Kubernetes.
+    pub const NAMES: [(&str, Self); 4] = [
+        ("none", Self::None),
+        ("best-effort", Self::BestEffort),
+        ("restricted", Self::Restricted),
+        ("single-numa-node", Self::SingleNumaNode),
+    ];
+}
 
 /// The unparsed command-line flags for the resource managers.
 #[derive(Debug, Clone, Default)]

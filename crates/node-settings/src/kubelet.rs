@@ -1,0 +1,91 @@
+//! The settings for swap, restarts, logs, image ages and shutdown. They mean the same as in a KubeletConfiguration.
+
+use crate::defaults;
+use jiff::SignedDuration;
+pub use kybern_node_images::gc::ImageAges;
+use kybern_node_model::pods::spec::SYSTEM_CRITICAL_PRIORITY;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The extra time after a grace period for the agent to notice and report that containers were killed.
+pub const REPORT_MARGIN: Duration = Duration::from_secs(5);
+
+/// The validated settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KubeletSettings {
+    /// True for the swap behaviour `LimitedSwap`, and false for `NoSwap`.
+    pub limited_swap: bool,
+    /// The longest delay before a container is restarted.
+    pub max_restart_backoff: SignedDuration,
+    /// The limits on each container's log.
+    pub log_limits: LogLimits,
+    /// The minimum and maximum ages for image garbage collection.
+    pub image_ages: ImageAges,
+    /// The time that pods get when the machine shuts down.
+    pub shutdown: ShutdownPeriods,
+}
+
+impl Default for KubeletSettings {
+    fn default() -> Self {
+        Self {
+            limited_swap: false,
+            max_restart_backoff: defaults::MAX_RESTART_BACKOFF,
+            log_limits: LogLimits::default(),
+            image_ages: ImageAges::default(),
+            shutdown: ShutdownPeriods::default(),
+        }
+    }
+}
+
+/// The limits on a container's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogLimits {
+    /// The size in bytes at which the log is rotated.
+    pub max_size: u64,
+    /// The maximum number of files, including the current one. At least 2.
+    pub max_files: usize,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        Self { max_size: defaults::CONTAINER_LOG_MEBIBYTES << 20, max_files: defaults::CONTAINER_LOG_FILES }
+    }
+}
+
+/// The time that pods get to terminate on shutdown.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShutdownPeriods {
+    /// One stage for ordinary pods, and one for critical pods.
+    TwoStages {
+        /// The time for both stages. Zero turns graceful shutdown off.
+        total: SignedDuration,
+        /// The part of `total` that is reserved for critical pods.
+        critical: SignedDuration,
+    },
+    /// The time for each stage, by the lowest priority of its pods.
+    ByPriority(BTreeMap<i32, SignedDuration>),
+}
+
+impl Default for ShutdownPeriods {
+    fn default() -> Self {
+        Self::TwoStages { total: defaults::SHUTDOWN_PERIOD, critical: defaults::SHUTDOWN_PERIOD_CRITICAL }
+    }
+}
+
+impl ShutdownPeriods {
+    /// Returns the time for each stage, by the lowest priority of its pods.
+    pub fn stages(&self) -> BTreeMap<i32, SignedDuration> {
+        match self {
+            Self::TwoStages { total, .. } if total.is_zero() => BTreeMap::new(),
+            Self::TwoStages { total, critical } => {
+                [(0, *total - *critical), (SYSTEM_CRITICAL_PRIORITY, *critical)].into()
+            }
+            Self::ByPriority(stages) => stages.clone(),
+        }
+    }
+
+    /// Returns the longest time that all stages can take.
+    pub fn max_delay(&self) -> Duration {
+        self.stages().values().map(|period| period.unsigned_abs() + REPORT_MARGIN).sum()
+    }
+}
