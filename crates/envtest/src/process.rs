@@ -12,7 +12,7 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Returns a token that is cancelled on SIGTERM or SIGINT, or when the parent process ends, so that a test runner that
 /// is killed leaves no servers behind.
 pub(crate) fn shutdown_token() -> Result<CancellationToken> {
-    let (parent, stop) = (parent_id(), kybern_roles::shutdown_token()?);
+    let (parent, stop) = (parent_id(), kybern_support::runtime::shutdown_token()?);
     let stop_when_orphaned = stop.clone();
     // PR_SET_PDEATHSIG would already fire when the parent's *thread* ends, which can happen at any time in Go and Java.
     tokio::spawn(async move {

@@ -1,19 +1,20 @@
 //! The `kube-apiserver` program: Kybern's API server on an in-memory store.
 
-use crate::controllers::{self, Signer};
+use crate::controllers;
 use crate::credentials::Credentials;
 use crate::flags::Flags;
 use crate::process;
 use crate::settings::{HELP, Settings};
 use anyhow::{Context, Result};
 use kybern_api::environment::{Clock, SystemClock, SystemIdGenerator};
-use kybern_apiserver::{ApiServer, ClientAuthorities, Dependencies, FrontProxy, IdentityEncryptor, KUBERNETES_VERSION};
+use kybern_apiserver::{ApiServer, ClientAuthorities, Dependencies, FrontProxy, KUBERNETES_VERSION};
 use kybern_authn::tls::{self, Identity};
 use kybern_client::transport::{Resource, Transport};
-use kybern_config::Component;
-use kybern_raftstore::memory::MemoryStore;
+use kybern_control_plane::bootstrap::create_roles;
+use kybern_control_plane::signer::FixedSigner;
+use kybern_control_plane::{ControlPlane, api_dependencies, transports};
+use kybern_store::memory::MemoryStore;
 use kybern_support::telemetry::{self, TelemetryConfig};
-use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -32,7 +33,7 @@ pub(crate) fn run(mut flags: Flags) -> Result<()> {
         println!("Kubernetes {KUBERNETES_VERSION}");
         return Ok(());
     }
-    kybern_roles::runtime()?.block_on(async {
+    kybern_support::runtime::for_role()?.block_on(async {
         let stop = process::shutdown_token()?;
         let (settings, disabled_controllers) = (Settings::load(flags)?, controllers::disabled_by_environment()?);
         let listener = process::listen(settings.listen_address, "secure-port").await?;
@@ -47,7 +48,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     disabled_controllers: Vec<&'static str>,
     stop: &CancellationToken,
-    when_ready: impl AsyncFnOnce(&ApiServer) -> Result<()>,
+    when_ready: impl AsyncFnOnce(&ControlPlane) -> Result<()>,
 ) -> Result<()> {
     let _telemetry = telemetry::start("kybern-envtest", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
     tls::provider().as_ref().clone().install_default().ok();
@@ -60,42 +61,42 @@ pub(crate) async fn serve(
     let identity = Identity::new(&keys.front_proxy_certificate(clock.now())?)?;
     config.front_proxy = Some(FrontProxy { identity, authorities: authorities.subscribe() });
     let startup = watch::Sender::new(Err("the system objects do not exist yet".to_owned()));
+    let ids = Arc::new(SystemIdGenerator);
     let api = ApiServer::new(Dependencies {
-        config,
-        store: MemoryStore::new(),
-        clock: Arc::new(clock),
-        ids: Arc::new(SystemIdGenerator),
-        authenticator: authentication.authenticator,
         authorizer: Arc::new(authorizer),
-        admission: Arc::new(admission),
-        issuer: Some(authentication.issuer.clone()),
-        encryptor: Arc::new(IdentityEncryptor),
-        kinds: kybern_api::kinds::table().iter().cloned().map(Arc::new).collect(),
-        path_handlers: Vec::new(),
-        audit: None,
         health_checks: vec![("system-objects", startup.subscribe())],
-        metrics: Registry::default(),
+        ..api_dependencies(config, MemoryStore::new(), Arc::new(clock), ids.clone(), &authentication, admission)
     });
     api.bootstrap().await.context("cannot create the system namespaces")?;
-    let client = api.loopback_transport();
-    // kube-apiserver has no default StorageClass or IngressClass.
-    kybern_roles::create_default_objects(&client, &[Component::LocalStorage, Component::Ingress])
-        .await
-        .context("cannot create the default roles")?;
-    let signer = Signer { client_ca: keys.client_ca, issuer: authentication.issuer };
-    let controllers = controllers::config(&api, disabled_controllers, service_cidr, server_ca, signer)?;
+    create_roles(&api.loopback_transport(), Vec::new()).await.context("cannot create the default roles")?;
+    let plane = ControlPlane {
+        api: api.clone(),
+        name: "envtest".to_owned(),
+        clock: Arc::new(clock),
+        ids,
+        cluster_cidr: kybern_support::defaults::CLUSTER_CIDR.parse().map_err(anyhow::Error::msg)?,
+        service_cidr,
+        ca_pem: Arc::new(move || server_ca.clone()),
+        signer: Arc::new(FixedSigner { client_ca: keys.client_ca, issuer: authentication.issuer }),
+        transports: transports(&api),
+        peer_ports: watch::channel(Vec::new()).1,
+        disabled_controllers,
+        scheduler: watch::channel(Default::default()).1,
+        controller_metrics: Default::default(),
+        scheduler_metrics: Default::default(),
+    };
     let report_ready = async {
         // The API server creates this Service after its other system objects.
         wait_for_object(&api, "services", "kubernetes").await;
         startup.send_modify(|status| *status = Ok(()));
         tracing::info!(address = %listen_address, "the server is up");
-        when_ready(&api).await.inspect_err(|_| stop.cancel())
+        when_ready(&plane).await.inspect_err(|_| stop.cancel())
     };
     let tls = Arc::new(tls::api_server(serving_identity)?);
     let ((), result, ()) = tokio::join!(
         api.serve(listener, Some(tls), stop.clone()),
         stop.run_until_cancelled(report_ready),
-        kybern_controller_manager::run(controllers, stop.clone()),
+        plane.clone().run_controllers(0, stop.clone()),
     );
     result.unwrap_or(Ok(()))
 }

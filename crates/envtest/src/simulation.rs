@@ -4,16 +4,14 @@ use crate::credentials::Credentials;
 use crate::settings::Settings;
 use crate::{controllers, process, server};
 use anyhow::{Context, Result, ensure};
-use kybern_api::environment::{Clock, SystemClock, SystemIdGenerator};
-use kybern_apiserver::ApiServer;
+use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::pki::Kubeconfig;
+use kybern_control_plane::ControlPlane;
 use kybern_load_generators::HollowNodes;
-use kybern_scheduler::SchedulerMetrics;
 use kybern_settings::envtest::EnvtestRunArgs;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use tempfile::NamedTempFile;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -23,16 +21,17 @@ const POD_CIDR: &str = "10.128.0.0/10";
 /// Runs the cluster until the process is stopped.
 pub(crate) fn run(args: &EnvtestRunArgs) -> Result<()> {
     let nodes = HollowNodes::new(args.nodes, args.max_pods, POD_CIDR.parse()?)?;
-    kybern_roles::runtime()?.block_on(async {
-        let stop = if args.keep_running { kybern_roles::shutdown_token()? } else { process::shutdown_token()? };
+    kybern_support::runtime::for_role()?.block_on(async {
+        let stop =
+            if args.keep_running { kybern_support::runtime::shutdown_token()? } else { process::shutdown_token()? };
         let listener = process::listen(SocketAddr::from((Ipv4Addr::LOCALHOST, args.port)), "port").await?;
         let settings = Settings::for_simulation(listener.local_addr()?)?;
         let kubeconfig = admin_kubeconfig(&settings.credentials, settings.listen_address)?;
-        let simulate = async |api: &ApiServer| {
-            let scheduler = kybern_scheduler::run(scheduler_config(api), stop.clone());
+        let simulate = async |plane: &ControlPlane| {
+            let scheduler = plane.clone().run_scheduler(0, stop.clone());
             let _scheduler = AbortOnDropHandle::new(tokio::spawn(scheduler));
             // Pods are rejected until their service account exists.
-            server::wait_for_object(api, "serviceaccounts", "default").await;
+            server::wait_for_object(&plane.api, "serviceaccounts", "default").await;
             let connection = kybern_client::kubeconfig::Kubeconfig::parse(&kubeconfig)?.http_config()?;
             let run_pods = nodes.register(connection, &stop).await?;
             let _file = args.output.as_deref().map(|path| KubeconfigFile::create(path, &kubeconfig)).transpose()?;
@@ -50,19 +49,6 @@ fn admin_kubeconfig(credentials: &Credentials, address: SocketAddr) -> Result<St
     let identity = &credentials.keys.admin_certificate(SystemClock::default().now())?;
     let server = &format!("https://{address}");
     Ok(Kubeconfig { cluster: "envtest", server, ca: &credentials.server_ca, user: "admin", identity }.to_yaml())
-}
-
-fn scheduler_config(api: &ApiServer) -> kybern_scheduler::Config {
-    kybern_scheduler::Config {
-        clock: Arc::new(SystemClock::default()),
-        ids: Arc::new(SystemIdGenerator),
-        transports: controllers::transports(api),
-        term: 0,
-        server_name: "envtest".to_owned(),
-        settings: kybern_scheduler::Settings::default(),
-        metrics: SchedulerMetrics::default(),
-        servers_upgraded: Box::pin(async {}),
-    }
 }
 
 /// A kubeconfig that is removed when it is dropped, unless it has been edited: it may then describe other clusters too.

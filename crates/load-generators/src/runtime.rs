@@ -31,7 +31,7 @@ const MAX_CONCURRENT: usize = 16;
 /// Fails if the runtime returns an error.
 pub fn run(args: &RuntimeArgs) -> Result<()> {
     let temp_dir = std::env::temp_dir().join(format!("kybern-bench-{}", std::process::id()));
-    let result = kybern_roles::runtime()?.block_on(async {
+    let result = kybern_support::runtime::for_role()?.block_on(async {
         let client = RuntimeClient::new(args, &temp_dir).await?;
         let measurement = measure(&client, args).await;
         client.cgroups.remove_all()?;

@@ -54,12 +54,12 @@ pub fn run(args: AgentArgs) -> Result<()> {
     }
     let own_addresses = std::iter::once(settings.address).chain(settings.secondary_address);
     super::exempt_from_proxies([settings.cluster_cidr, settings.service_cidr], own_addresses);
-    let runtime = super::runtime()?;
+    let runtime = kybern_support::runtime::for_role()?;
     let result = runtime.block_on(async {
         let telemetry = telemetry::start("kybern-agent", &settings.telemetry)?;
         settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         tls::provider().as_ref().clone().install_default().ok();
-        let stop = super::shutdown_token()?;
+        let stop = kybern_support::runtime::shutdown_token()?;
         let reloader = Reloader::start()?;
         let flags = reloader.flags.clone();
         tokio::spawn(update_settings(args, reloader, telemetry.log_level.clone(), stop.clone()));

@@ -1,36 +1,12 @@
 //! The objects that a cluster needs before it can be used: default roles and bindings, and the default StorageClass and
 //! IngressClass. The leader writes them through the API.
 
-use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt};
-use k8s_openapi::api::rbac::v1::PolicyRule;
-use kybern_api::error::{Reason, Status};
-use kybern_api::{ingress, kinds};
-use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
+use kybern_api::error::Status;
+use kybern_api::ingress;
+use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport, Write};
 use kybern_config::Component;
+use kybern_control_plane::bootstrap::{create_roles, resource_of, write};
 use kybern_json::{Value, json};
-use kybern_rbac::Rule;
-use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled_object};
-
-/// Returns the roles of the controllers.
-fn controller_roles() -> Vec<ControllerRole> {
-    kybern_controller_manager::roles()
-        .into_iter()
-        .map(|r| (r.name, r.rules))
-        .chain([(kybern_acme::NAME, kybern_acme::rules())])
-        .map(|(name, rules)| ControllerRole { name: name.to_owned(), rules: rules.into_iter().map(to_rule).collect() })
-        .collect()
-}
-
-fn to_rule(rule: PolicyRule) -> Rule {
-    Rule {
-        verbs: rule.verbs,
-        api_groups: rule.api_groups.unwrap_or_default(),
-        resources: rule.resources.unwrap_or_default(),
-        resource_names: rule.resource_names.unwrap_or_default(),
-        non_resource_urls: rule.non_resource_urls.unwrap_or_default(),
-    }
-}
 
 /// Returns the default StorageClass, whose volumes are stored on the node where their pod runs.
 fn storage_class() -> Value {
@@ -100,61 +76,13 @@ fn is_default(class: &Value) -> bool {
     annotations.into_iter().flatten().any(|(key, value)| key.ends_with("/is-default-class") && value == "true")
 }
 
-/// Maximum number of concurrent writes. The store can batch many of them into one commit.
-const MAX_CONCURRENT_WRITES: usize = 32;
-
 /// Creates missing objects and updates default roles that have changed.
 ///
 /// # Errors
 /// Returns the first error; the caller retries.
-pub async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
-    let desired = objects(&controller_roles());
-    let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
-        desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();
-    let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).try_collect::<()>();
-    tokio::try_join!(writes, create_default_classes(api, disabled_components)).map(drop)
-}
-
-fn resource_of(object: &Value) -> Result<Resource, Status> {
-    let text = |key: &str| object[key].as_str().unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let def =
-        kinds::by_kind(group, kind).ok_or_else(|| Status::internal(format!("no kind {kind} in {api_version}")))?;
-    Ok(Resource::new(group, version, &def.plural))
-}
-
-/// Writes an object. A conflict with another client's write is not an error; the other write is kept.
-async fn write(
-    api: &dyn Transport,
-    resource: Resource,
-    namespace: String,
-    name: String,
-    write: Write,
-) -> Result<(), Status> {
-    let target = Target { resource, namespace, name, subresource: String::new(), query: Vec::new(), term: 0 };
-    match api.write(&target, write).await {
-        Err(status) if !matches!(status.reason, Reason::AlreadyExists | Reason::Conflict) => Err(status),
-        _ => Ok(()),
-    }
-}
-
-/// Creates an object, or adds the missing defaults to the stored one.
-pub(super) async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Status> {
-    let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
-    let stored = match api.get(&resource, &namespace, &name).await {
-        Ok(object) => object.tree().map_err(|e| Status::internal(e.to_string()))?,
-        Err(status) if status.reason == Reason::NotFound => {
-            return write(api, resource, namespace, String::new(), Write::Create(desired.to_string().into())).await;
-        }
-        Err(status) => return Err(status),
-    };
-    let Some(mut updated) = reconciled_object(&stored, &desired) else { return Ok(()) };
-    tracing::info!(namespace, name, "adding the missing defaults to a built-in {}", text("/kind"));
-    updated["apiVersion"] = desired["apiVersion"].clone();
-    updated["kind"] = desired["kind"].clone();
-    write(api, resource, namespace, name, Write::Update(updated.to_string().into())).await
+pub(super) async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
+    let roles = create_roles(api, vec![(kybern_acme::NAME, kybern_acme::rules())]);
+    tokio::try_join!(roles, create_default_classes(api, disabled_components)).map(drop)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The leader's work on join tokens: it stores the tokens from the first server's flags, and replaces server tokens
 //! with their hashes once the feature level allows that.
 
-use super::bootstrap::create_or_update;
 use anyhow::{Context, Result};
 use kybern_api::error::Reason;
 use kybern_authn::bootstrap_token::{NAMESPACE, SECRET_TYPE};
@@ -10,6 +9,7 @@ use kybern_authn::token_hash::TokenHasher;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_control_plane::bootstrap::create_or_update;
 use kybern_json::Value;
 use kybern_upgrade::level;
 use std::time::Duration;

@@ -29,6 +29,7 @@ use kybern_client::transport::Transport;
 use kybern_client::write::Writer;
 use kybern_config::cli::ServerArgs;
 use kybern_config::{Component, ServerConfig};
+use kybern_control_plane::api_dependencies;
 use kybern_kube_state::KubeStateListener;
 use kybern_manifests::{Helm, ManifestController};
 use kybern_raftstore::node::RaftStore;
@@ -62,12 +63,12 @@ pub fn run(args: ServerArgs) -> Result<()> {
     super::exempt_from_proxies([config.cluster_cidr, config.service_cidr], own_addresses);
     // Client requests run on a separate runtime, so that a flood of them cannot starve the watch caches, the
     // controllers or Lease renewals. The store has threads of its own.
-    let client_runtime = super::runtime()?;
-    super::runtime()?.block_on(async {
+    let client_runtime = kybern_support::runtime::for_role()?;
+    kybern_support::runtime::for_role()?.block_on(async {
         let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let updater = SettingsUpdater::start(args, &config, telemetry.log_level.clone())?;
-        let stop = super::shutdown_token()?;
+        let stop = kybern_support::runtime::shutdown_token()?;
         let upgrader = HostUpgrader::start("server", &config.data_dir, stop.clone())?;
         let result = serve(config, updater, upgrader.clone(), client_runtime.handle(), stop).await;
         upgrader.record_exit(&result);
@@ -460,7 +461,7 @@ fn api_server(
         &token_config,
         external::authenticators(&config.external, &token_config)?,
     )?;
-    cert_manager.set_authenticator(authentication.x509);
+    cert_manager.set_authenticator(authentication.x509.clone());
     let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
     settings.member_id = store.id();
     if !config.disabled_components.contains(&Component::Ingress) {
@@ -471,28 +472,20 @@ fn api_server(
     settings.follows_feature_level = true;
     settings.flags = observability.flags;
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, node_ports: config.node_ports };
+    let (admission, ids) = (kybern_admission::Chain::new(&config.admission)?, Arc::new(SystemIdGenerator));
+    let mut defaults = api_dependencies(settings, store.clone(), Arc::new(clock), ids, &authentication, admission);
     // If the built-in resource metrics API is disabled, users can install another server for it.
-    let has_resource_metrics = !config.disabled_components.contains(&Component::ResourceMetrics);
+    if !config.disabled_components.contains(&Component::ResourceMetrics) {
+        defaults.kinds.extend(kybern_api::kinds::metrics::defs().into_iter().map(Arc::new));
+    }
     Ok(ApiServer::new(Dependencies {
-        config: settings,
-        store: store.clone(),
-        clock: Arc::new(clock),
-        ids: Arc::new(SystemIdGenerator),
-        authenticator: authentication.authenticator,
         authorizer: Arc::new(external::authorizer(&config.external, Arc::new(clock))?),
-        admission: Arc::new(kybern_admission::Chain::new(&config.admission)?),
-        issuer: Some(authentication.issuer),
         encryptor: cert_manager.clone(),
-        kinds: kybern_api::kinds::table()
-            .iter()
-            .cloned()
-            .chain(kybern_api::kinds::metrics::defs().into_iter().filter(|_| has_resource_metrics))
-            .map(Arc::new)
-            .collect(),
         path_handlers: handlers.into_iter().map(|(path, handler)| (path.to_owned(), handler)).collect(),
         audit: observability.audit,
         health_checks: observability.checks,
         metrics: observability.metrics,
+        ..defaults
     }))
 }
 

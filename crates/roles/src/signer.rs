@@ -5,10 +5,8 @@ use super::certificates::CertificateManager;
 use super::members::member_name;
 use super::store_member::API_ADDRESS_KEY;
 use jiff::Timestamp;
-use kybern_api::environment::SystemIdGenerator;
-use kybern_authn::issuer::{BoundRef, Issuer, KubernetesClaim};
-use kybern_authn::pki::signer::{Signer, lifetime};
-use kybern_authn::pki::{Authority, CertificateRequest, Usages};
+use kybern_authn::issuer::Issuer;
+use kybern_control_plane::signer::{issue_secret_token, sign_request};
 use kybern_controller_manager::{CertificateSigner, ServiceAccountTokenRequest};
 use kybern_raftstore::MemberInfo;
 use sha2::{Digest, Sha256};
@@ -61,46 +59,6 @@ impl CertificateSigner for ClusterSigner {
         let is_node = |member: &MemberInfo| shares_machine(member, node, machine_id);
         is_server_elsewhere(&self.members.borrow(), self.cert_manager.has_api_name(host), host, is_node)
     }
-}
-
-/// Implements [`CertificateSigner::sign`] with a CA.
-///
-/// # Errors
-/// Returns the reason why the request is rejected.
-pub fn sign_request(
-    ca: &Authority,
-    signer_name: &str,
-    csr_pem: &str,
-    usages: &[String],
-    expiration_seconds: Option<u32>,
-    now: Timestamp,
-) -> Result<String, String> {
-    let to_message = |e: kybern_authn::Error| e.to_string();
-    let signer = Signer::from_name(signer_name).ok_or_else(|| format!("unknown signer {signer_name}"))?;
-    let request = CertificateRequest::from_pem(csr_pem.as_bytes()).map_err(to_message)?;
-    signer.check(&request, usages).map_err(to_message)?;
-    let usages = Usages::parse(usages).map_err(to_message)?;
-    let lifetime = lifetime(expiration_seconds.map(i64::from));
-    request.sign(ca, &usages, now, lifetime).map_err(to_message)
-}
-
-/// Implements [`CertificateSigner::service_account_token`] with an issuer.
-///
-/// # Errors
-/// Fails if the token cannot be signed.
-pub fn issue_secret_token(
-    issuer: &Issuer,
-    request: &ServiceAccountTokenRequest<'_>,
-    now: Timestamp,
-) -> Result<String, String> {
-    let bound_ref = |(name, uid): (&str, &str)| BoundRef { name: name.to_owned(), uid: uid.to_owned() };
-    let claim = KubernetesClaim {
-        namespace: request.namespace.to_owned(),
-        serviceaccount: bound_ref(request.service_account),
-        secret: Some(bound_ref(request.secret)),
-        ..KubernetesClaim::default()
-    };
-    issuer.mint_for_secret(claim, &SystemIdGenerator, now).map_err(|e| e.to_string())
 }
 
 /// Returns the member metadata that identifies this machine.

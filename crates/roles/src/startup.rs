@@ -1,6 +1,5 @@
 //! The last steps of a server's start: it lets the agent on its machine join, and reports that it is ready.
 
-use super::bootstrap::create_or_update;
 use super::certificates::CertificateManager;
 use super::unit;
 use anyhow::Result;
@@ -11,6 +10,7 @@ use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{Resource, Transport};
 use kybern_config::ServerConfig;
 use kybern_config::local_server::LocalServer;
+use kybern_control_plane::bootstrap::create_or_update;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Announces the API's virtual IP from the Raft leader. A leader needs a majority, so only one server holds the
 //! address, and a new leader takes it over within two seconds.
 
-use super::leader_tasks::wait_for_leadership;
+use kybern_control_plane::wait_for_leadership;
 use kybern_node_network::announce::VirtualIps;
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::Store;

@@ -6,6 +6,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::CancellationToken;
 
 /// A Tokio runtime with I/O and timers.
 pub struct AsyncRuntime(tokio::runtime::Runtime);
@@ -51,6 +52,32 @@ impl AsyncRuntime {
     pub fn shutdown_timeout(self, timeout: Duration) {
         self.0.shutdown_timeout(timeout);
     }
+}
+
+/// Returns a token that is cancelled when the process receives SIGTERM or SIGINT.
+///
+/// # Errors
+/// Fails if the signal handlers cannot be installed.
+pub fn shutdown_token() -> io::Result<CancellationToken> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = CancellationToken::new();
+    let stop_on_signal = stop.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        tracing::info!("stopping");
+        stop_on_signal.cancel();
+    });
+    Ok(stop)
+}
+
+/// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.
+pub fn for_role() -> io::Result<AsyncRuntime> {
+    let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
+    AsyncRuntime::multi_thread(threads)
 }
 
 /// Applies the settings that all runtimes share.

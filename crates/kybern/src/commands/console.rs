@@ -23,7 +23,7 @@ pub fn run(args: &ConsoleArgs) -> Result<()> {
     AsyncRuntime::current_thread()?.block_on(async {
         HttpTransport::new(connection.clone())?.get_raw("/version").await.context("cannot use the cluster")?;
         let proxy = Proxy::bind(args.port.unwrap_or_default(), connection, context).await?;
-        let stop = kybern_roles::shutdown_token()?;
+        let stop = kybern_support::runtime::shutdown_token()?;
         let browser = find_browser(|name| std::env::var_os(name)).filter(|_| !args.no_browser);
         if let Some(browser) = browser {
             // Other users can read the browser's arguments, so this link must not work for them.

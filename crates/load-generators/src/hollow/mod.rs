@@ -43,8 +43,8 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 pub fn run(args: &HollowArgs) -> Result<()> {
     let nodes = HollowNodes::new(args.nodes, args.max_pods, args.pod_cidr)?;
     let connection = args.kubeconfig.connection()?;
-    kybern_roles::runtime()?.block_on(async {
-        let stop = kybern_roles::shutdown_token()?;
+    kybern_support::runtime::for_role()?.block_on(async {
+        let stop = kybern_support::runtime::shutdown_token()?;
         let start = tokio::time::Instant::now();
         let registered = stop.run_until_cancelled(nodes.register(connection, &stop)).await;
         let Some(run_pods) = registered.transpose()? else { return Ok(()) };
