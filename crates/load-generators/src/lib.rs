@@ -9,7 +9,6 @@ mod runtime;
 mod traffic;
 
 use anyhow::Result;
-pub use hollow::HollowNodes;
 use kybern_config::cli::BenchCommand;
 
 /// Runs a `kybern bench` command.

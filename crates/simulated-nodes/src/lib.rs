@@ -1,9 +1,13 @@
-//! `kybern bench hollow`: many nodes in one process, whose pods become Ready without containers.
+//! Many nodes in one process, whose pods become Ready without containers.
 //!
 //! All communication uses the API: registration, Leases, one watch of all pods, status updates and deletions. Like
 //! kwok, the process uses one credential for all nodes instead of an identity per node. With a thousand connections and
-//! watches, the benchmark would measure this process rather than the servers, and the tests of the real agents already
+//! watches, a benchmark would measure this process rather than the servers, and the tests of the real agents already
 //! cover the permissions of node identities.
+
+// Its macros replace `println!` and its relatives.
+#[macro_use]
+extern crate kybern_support;
 
 mod layout;
 mod nodes;
@@ -18,7 +22,6 @@ use kybern_api::error::Reason;
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
 use kybern_client::write::Writer;
-use kybern_config::cli::HollowArgs;
 use layout::NodeLayout;
 use pods::PodTable;
 use std::sync::Arc;
@@ -34,25 +37,6 @@ const MAX_CONCURRENT_REQUESTS: usize = 64;
 const QUEUE_CAPACITY: usize = 1_024;
 /// Delay before a failed watch is reopened.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// Simulates the nodes until the process is stopped. After that, the nodes stay registered and become NotReady, like
-/// any node that stops responding.
-///
-/// # Errors
-/// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.
-pub fn run(args: &HollowArgs) -> Result<()> {
-    let nodes = HollowNodes::new(args.nodes, args.max_pods, args.pod_cidr)?;
-    let connection = args.kubeconfig.connection()?;
-    kybern_support::runtime::for_role()?.block_on(async {
-        let stop = kybern_support::runtime::shutdown_token()?;
-        let start = tokio::time::Instant::now();
-        let registered = stop.run_until_cancelled(nodes.register(connection, &stop)).await;
-        let Some(run_pods) = registered.transpose()? else { return Ok(()) };
-        println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
-        stop.run_until_cancelled(run_pods).await;
-        Ok(())
-    })
-}
 
 /// Simulated nodes, whose pods become Ready without containers.
 #[derive(Debug, Clone, Copy)]
