@@ -34,6 +34,7 @@ for_each_suite() {
   local soak
   for soak in updown workloads addresses rules offline; do "$1" "soak-$soak" cargo xtask soak "$soak"; done
   for soak in store simulation chaos; do "$1" "soak-$soak" cargo xtask soak "$soak" --minutes 2; done
+  "$1" simulate cargo xtask simulate --minutes 20 --jobs "$(nproc)" --twice --keep-going
 }
 
 build_packages() { rm -rf "$packages" && cargo xtask package "$@" --binary "$kybern" --out "$packages"; }

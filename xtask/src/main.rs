@@ -11,6 +11,7 @@ mod optimize;
 mod package;
 mod pages;
 mod programs;
+mod simulate;
 mod soak;
 mod tidy;
 mod verify;
@@ -84,6 +85,13 @@ enum Task {
     },
     /// Run the API cases and generated sequences of writes against a real kube-apiserver, and list the differences
     Compare(compare::CompareArgs),
+    /// Simulate a cluster with random workloads and faults, and check its promises
+    #[command(disable_help_flag = true)]
+    Simulate {
+        /// The simulation's options; `--help` lists them
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        options: Vec<String>,
+    },
     /// Run one of the long tests; an unknown name prints the list of tests
     Soak {
         /// Name of the test
@@ -141,6 +149,7 @@ fn main() -> anyhow::Result<()> {
         }
         Task::Bench { case: bench::Case::Envtest, kube_apiserver, etcd, .. } => bench::envtest(kube_apiserver, etcd),
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
+        Task::Simulate { options } => simulate::run(&options),
         Task::Compare(args) => compare::run(args),
         Task::Soak { name, options, program } => {
             if let Some(program) = program {

@@ -18,8 +18,12 @@ pub(crate) fn profile() -> String {
 
 /// Returns the path of the program called `name`, as built with [`profile`].
 pub(crate) fn program_path(name: &str) -> Result<PathBuf> {
-    let profile = profile();
-    Ok(target_dir()?.join(if profile == "dev" { "debug" } else { &profile }).join(name))
+    Ok(profile_dir(&profile())?.join(name))
+}
+
+/// Returns the directory with the programs of a Cargo profile.
+pub(crate) fn profile_dir(profile: &str) -> Result<PathBuf> {
+    Ok(target_dir()?.join(if profile == "dev" { "debug" } else { profile }))
 }
 
 /// Builds the packages with [`profile`].

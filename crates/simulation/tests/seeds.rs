@@ -1,0 +1,21 @@
+//! Runs the simulation with fixed seeds.
+
+use std::process::Command;
+
+/// Runs the program, and returns its output if all seeds have passed.
+fn simulate(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_kybern-simulation")).args(arguments).output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{text}");
+    text
+}
+
+#[test]
+fn fixed_seeds_keep_every_promise() {
+    assert!(simulate(&["--seed", "1", "--count", "2"]).contains("2 passed, 0 failed"));
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    assert!(simulate(&["--seed", "3", "--twice"]).contains("1 passed, 0 failed"));
+}
