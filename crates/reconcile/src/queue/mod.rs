@@ -9,9 +9,12 @@
 //!   A key that finally succeeds returns its tokens, so after an outage, all keys recover quickly.
 //! - A key whose writes keep triggering its next plan also gets a backoff after `MAX_SELF_TRIGGERED` plans in a row.
 
+mod retries;
+
 use crate::metrics::QueueMetrics;
 use crate::rate_limit::{TokenBucket, backoff};
 use parking_lot::Mutex;
+use retries::Retries;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
@@ -43,6 +46,8 @@ const MAX_OWN_REVISIONS: usize = 1024;
 const BURST: u32 = 100;
 /// Interval at which a token is added to the shared bucket, as in Kubernetes' controllers.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of other keys after which a retry goes first. Retries are often slow, because of an unresponsive webhook.
+const MAX_READY_STREAK: u32 = 100;
 /// Placeholder for a change whose revision is not known.
 pub(crate) const UNKNOWN_REVISION: u64 = 0;
 
@@ -77,7 +82,9 @@ pub struct WorkQueue<K> {
 struct State<K> {
     ready: VecDeque<K>,
     /// Failed keys whose backoff has ended. They are handed to workers only while `bucket` has a token.
-    retries: VecDeque<K>,
+    retries: Retries<K>,
+    /// Number of keys taken from `ready` since the last retry.
+    ready_streak: u32,
     /// Keys in `ready` or `retries`, with the time when they were added.
     queued: HashMap<K, Instant>,
     /// Keys in progress, each with the reasons to process it again that have arisen since its processing started.
@@ -109,8 +116,7 @@ struct KeyHistory {
     tokens: u32,
     /// Number of consecutive plans that were triggered only by the key's own writes.
     self_triggered_plans: u32,
-    /// True if another client has changed something relevant to a failed key. The key is retried before other failed
-    /// keys.
+    /// True if another client has changed something relevant to a failed key.
     urgent: bool,
 }
 
@@ -136,7 +142,8 @@ impl<K> WorkQueue<K> {
     pub fn new(metrics: QueueMetrics) -> Self {
         let state = State {
             ready: VecDeque::new(),
-            retries: VecDeque::new(),
+            retries: Retries::default(),
+            ready_streak: 0,
             queued: HashMap::new(),
             in_progress: HashMap::new(),
             delayed: BTreeSet::new(),
@@ -225,6 +232,9 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         let Some(history) = self.histories.get_mut(&key) else { return self.enqueue(key) };
         let is_external_change = history.is_external_change(cause);
         if is_external_change {
+            if !history.urgent && history.tokens > 0 && self.queued.contains_key(&key) {
+                self.retries.make_urgent(&key);
+            }
             (history.self_triggered_plans, history.urgent) = (0, true);
         }
         if history.retry_delay.is_zero() {
@@ -243,19 +253,17 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         entry.insert(Instant::now());
         self.metrics.record_enqueue();
         match self.histories.get(&key) {
-            Some(history) if history.tokens > 0 && history.urgent => self.retries.push_front(key),
-            Some(history) if history.tokens > 0 => self.retries.push_back(key),
+            Some(history) if history.tokens > 0 => self.retries.push(key, history.urgent),
             _ => self.ready.push_back(key),
         }
         true
     }
 
     fn dequeue(&mut self, now: Instant) -> Option<K> {
-        let pop_retry = |state: &mut Self| {
-            let has_token = state.bucket.available_tokens(now) > 0;
-            if has_token { state.retries.pop_front() } else { None }
-        };
-        let key = self.ready.pop_front().or_else(|| pop_retry(self))?;
+        let may_retry = self.ready.is_empty() || self.ready_streak >= MAX_READY_STREAK;
+        let retry = if may_retry && self.bucket.available_tokens(now) > 0 { self.retries.pop() } else { None };
+        self.ready_streak = if retry.is_some() { 0 } else { self.ready_streak.saturating_add(1) };
+        let key = retry.or_else(|| self.ready.pop_front())?;
         if let Some(queued_at) = self.queued.remove(&key) {
             self.metrics.record_dequeue(now.saturating_duration_since(queued_at));
         }

@@ -163,3 +163,25 @@ async fn a_backoff_does_not_postpone_the_timer_of_a_plan() {
         queue.finish(&key, WorkResult::Failed(Vec::new()), Some(timer));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failing_keys_that_keep_changing_starve_no_retry() {
+    let (queue, mut attempts) = (WorkQueue::<usize>::default(), [0; 50]);
+    (0..50).for_each(|key| queue.add(key));
+    for _ in 0..600 {
+        let key = queue.next().await;
+        attempts[key] += 1;
+        queue.finish(&key, failed(), None);
+        (1..50).for_each(|key| queue.add(key));
+    }
+    assert!(attempts.iter().all(|count| *count >= 8), "{attempts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_queue_starves_no_retry() {
+    let queue = WorkQueue::<u32>::default();
+    (0..1000).for_each(|key| queue.add(key));
+    queue.finish(&queue.next().await, failed(), None);
+    tokio::time::sleep(MIN_BACKOFF).await;
+    assert!((0..=MAX_READY_STREAK).any(|_| queue.next().now_or_never() == Some(0)));
+}
