@@ -148,3 +148,12 @@
         owners: [{apiVersion: example.com/v1, kind: StatefulSet, name: db, uid: $id, controller: true}]
     - create StatefulSet db: {<<: *claims, retention.whenDeleted: Delete}
     - delete StatefulSet db
+- name: removing a claim's owner saves it from the set's deletion
+  steps:
+    - create StatefulSet db:
+        replicas: 2
+        pod.nodeName: $id-n1
+        retention: {whenDeleted: Delete}
+        spec.volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]
+    - set PersistentVolumeClaim data-db-1: {owners: null}
+    - delete StatefulSet db

@@ -74,12 +74,18 @@ fn pod_watch() -> Watch {
 }
 
 /// Returns the keys of the StatefulSets whose pods may be waiting for the changed claim, judging by its name.
+///
+/// As in Kubernetes, an update to the claim of an existing pod triggers nothing. Users remove a claim's owner reference
+/// to save it just before they delete the StatefulSet.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(metadata) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
-    let Some((prefix, _)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };
+    let Some((prefix, ordinal)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };
+    let is_update =
+        delta.old.as_ref().zip(delta.new.as_ref()).is_some_and(|(old, _)| old.object.metadata.uid == metadata.uid);
     let sets = view.of::<StatefulSet>().in_namespace(&metadata.namespace);
     sets.filter(|i| prefix.strip_suffix(i.object.metadata.name.as_str()).is_some_and(|r| r.ends_with('-')))
         .map(Key::of)
+        .filter(|set| !is_update || view.get::<Pod>(&set.namespace, &identity::pod_name(&set.name, ordinal)).is_none())
         .collect()
 }
 
