@@ -458,3 +458,8 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - groups: [[{create: persistentvolumeclaims shop, object: {metadata: {ownerReferences: [{uid: c}]}}}, {create: pods shop}]]
+  - name: a foreground deletion does not bring back the revisions
+    key: shop/web
+    without: [ControllerRevision web-old, ControllerRevision web-new]
+    with: {StatefulSet web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}}
+    want: []

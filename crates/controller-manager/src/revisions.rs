@@ -99,15 +99,9 @@ pub(crate) fn sync_history<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>)
 }
 
 fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
-    let (mut owned, ownership_changes) = claim_objects::<ControllerRevision, O>(view, set.owner, set.selector);
+    let (owned, ownership_changes) = claim_objects::<ControllerRevision, O>(view, set.owner, set.selector);
     if !ownership_changes.is_empty() {
         return Ok(HistoryState::Pending(ownership_changes));
-    }
-    if set.owner.metadata.deletion_timestamp.is_some() {
-        // The garbage collector may already have orphaned the revisions. If the template were stored again under
-        // another name, a recreated StatefulSet would adopt that revision and replace all its pods.
-        let orphans = view.of::<ControllerRevision>().orphans(&set.owner.metadata.namespace);
-        owned.extend(orphans.filter(|item| set.selector.matches(&*item.object.metadata)));
     }
     let read = |item: &'a Item| {
         let mut object: ControllerRevision = decode(item)?;

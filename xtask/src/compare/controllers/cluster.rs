@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use kybern_cases::{Request, Response, Server};
 use kybern_json::Value;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,8 @@ pub(super) struct Cluster<'a> {
 /// The state of one scenario.
 pub(super) struct Observation {
     shows_placement: bool,
+    /// The names of all ControllerRevisions that have existed.
+    revision_names: HashSet<String>,
     /// By UID.
     pub(super) objects: BTreeMap<String, Observed>,
     /// The deletions and refused requests during the current step.
@@ -42,7 +44,14 @@ pub(super) struct Observed {
 
 impl Observation {
     pub(super) fn new(shows_placement: bool) -> Self {
-        Self { shows_placement, objects: BTreeMap::new(), log: Vec::new(), fewest_ready: 0, changed_at: Instant::now() }
+        Self {
+            shows_placement,
+            revision_names: HashSet::new(),
+            objects: BTreeMap::new(),
+            log: Vec::new(),
+            fewest_ready: 0,
+            changed_at: Instant::now(),
+        }
     }
 
     pub(super) fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = &Observed> {
@@ -134,6 +143,14 @@ impl<'a> Cluster<'a> {
         let name = format!("{} {}", text(&object["kind"]), summarizer.name(text(&metadata["name"])));
         let uid = text(&metadata["uid"]).to_owned();
         let old = observation.objects.remove(&uid);
+        if object["kind"] == "ControllerRevision" && old.is_none() {
+            // During a foreground deletion, Kubernetes recreates a StatefulSet's revision a varying number of times.
+            let owner = observation.objects.get(text(&metadata["ownerReferences"][0]["uid"]));
+            let has_lost_owner = owner.is_none_or(|owner| is_terminating(&owner.object));
+            if !observation.revision_names.insert(text(&metadata["name"]).to_owned()) && has_lost_owner {
+                return;
+            }
+        }
         if is_deleted {
             observation.log.push(format!("deleted {name}"));
             observation.changed_at = Instant::now();

@@ -103,6 +103,15 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(ownership_changes);
     }
     let template = set.spec.template.clone();
+    let pods = owned.into_iter().filter_map(OwnedPod::from_item);
+    let pods = pods.filter_map(|p| Some((identity::parse_pod_name(&p.object.metadata.name)?.1, p))).collect();
+    if owner.metadata.deletion_timestamp.is_some() {
+        // The garbage collector is deleting or orphaning the revisions, so they must not be stored again.
+        let status = set.status.clone().unwrap_or_default();
+        let [current_revision, update_revision] = [status.current_revision, status.update_revision]
+            .map(|name| RevisionTemplate { name: name.unwrap_or_default(), template: template.clone() });
+        return StatefulSetSync { context, owner, set: &set, pods, current_revision, update_revision }.plan_status();
+    }
     let revisioned_set = RevisionedSet {
         owner,
         selector,
@@ -115,20 +124,10 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         HistoryState::Pending(plan) => return Ok(plan),
         HistoryState::Ready(history) => history,
     };
-    let pods = owned.into_iter().filter_map(OwnedPod::from_item);
-    let pods = pods.filter_map(|p| Some((identity::parse_pod_name(&p.object.metadata.name)?.1, p))).collect();
-    let current = current_revision(&set, &history, &template)?;
-    let update = RevisionTemplate { name: history.latest().name().to_owned(), template: template.clone() };
-    StatefulSetSync {
-        context,
-        owner,
-        set: &set,
-        pods,
-        current_revision: current,
-        update_revision: update,
-        history: &history,
-    }
-    .plan()
+    let current_revision = current_revision(&set, &history, &template)?;
+    let update_revision = RevisionTemplate { name: history.latest().name().to_owned(), template: template.clone() };
+    let sync = StatefulSetSync { context, owner, set: &set, pods, current_revision, update_revision };
+    Ok(Plan::independent([sync.plan_status()?, sync.scale_pods()?, sync.truncate_history(&history)]))
 }
 
 /// Returns the revision in `status.currentRevision`, which the pods below the partition use. Falls back to the latest
@@ -160,16 +159,12 @@ struct StatefulSetSync<'a> {
     pods: BTreeMap<i64, OwnedPod<'a>>,
     current_revision: RevisionTemplate,
     update_revision: RevisionTemplate,
-    history: &'a RevisionHistory<'a>,
 }
 
 impl<'a> StatefulSetSync<'a> {
-    fn plan(&self) -> Result<Plan, Error> {
+    fn plan_status(&self) -> Result<Plan, Error> {
         let mut plan =
             Plan::action(update_status::<StatefulSet>(self.owner, self.set.status.as_ref(), &self.status())?);
-        if self.owner.metadata.deletion_timestamp.is_none() {
-            plan = Plan::independent([plan, self.scale_pods()?, self.truncate_history()]);
-        }
         if let Some(at) = next_available_time(self.pods.values().copied(), self.min_ready_seconds(), self.context.now) {
             plan.requeue_at(at, self.context.now);
         }
@@ -218,15 +213,14 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     /// Deletes the oldest unused revisions, so that no more than `revisionHistoryLimit` of them remain.
-    fn truncate_history(&self) -> Plan {
+    fn truncate_history(&self, history: &RevisionHistory<'_>) -> Plan {
         let mut plan = Plan::none();
         let limit = self.set.spec.revision_history_limit.unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return plan };
         let mut revisions_in_use: BTreeSet<&str> =
             self.pods.values().map(|pod| pod.label(identity::REVISION_LABEL)).collect();
         revisions_in_use.insert(&self.current_revision.name);
-        let unused_revisions: Vec<_> =
-            self.history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
+        let unused_revisions: Vec<_> = history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
         let surplus = unused_revisions.len().saturating_sub(limit);
         plan.add_batch(unused_revisions.into_iter().take(surplus).map(revisions::delete_revision).collect());
         plan
