@@ -88,3 +88,8 @@
     - create Pod a: {cpu: "9", finalizers: [example.com/hold]}
     - delete Pod a
     - await Pod a Failed
+- name: a taint marks a terminating pod as disrupted
+  steps:
+    - create Pod a: {state: stuck}
+    - delete Pod a
+    - set Node n1: {spec.taints: [{key: a, effect: NoExecute}]}

@@ -84,14 +84,14 @@ pub(super) fn evictions(context: &PlanContext<'_>, node_name: &str, taints: &[Ta
         return Ok(evictions);
     }
     let mut groups = Vec::new();
-    for (item, _) in pods_on_node(context, node_name).filter(|(i, _)| i.object.metadata.deletion_timestamp.is_none()) {
+    for (item, _) in pods_on_node(context, node_name) {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
         let Some(evict_at) = eviction_time(taints, tolerations, scheduled_time(&pod), context.now) else { continue };
         let uid = item.object.metadata.uid.clone();
         if evict_at <= context.now {
             evictions.due.insert(uid);
-            groups.push(evict_pod(context, item, &pod)?);
+            groups.extend(Some(evict_pod(context, item, &pod)?).filter(|actions| !actions.is_empty()));
         } else {
             evictions.pending.insert(uid, reference::<Pod>(&item.object));
             evictions.plan.requeue_at(evict_at, context.now);
@@ -135,6 +135,10 @@ fn scheduled_time(pod: &Pod) -> Option<Timestamp> {
 fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Vec<Action>, Error> {
     let message = "Taint manager: deleting due to NoExecute taint";
     let mark = disruption_target::mark(context, pod, "DeletionByTaintManager", message)?;
+    // A DaemonSet may have deleted its pod first. A Job's failure policy also depends on the condition.
+    if item.object.metadata.deletion_timestamp.is_some() {
+        return Ok(Vec::from_iter(mark));
+    }
     let event = eviction_event(reference::<Pod>(&item.object), "Marking for deletion");
     Ok(mark.into_iter().chain([event, delete(&typed::resource::<Pod>(), &item.object, None)]).collect())
 }
