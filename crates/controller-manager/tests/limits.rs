@@ -24,8 +24,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of writes that one controller may attempt, across all its objects, in a minute in which writes are
-/// rejected.
-const MAX_WRITES: usize = 80;
+/// rejected. The backoff allows 14 attempts per write. The Gateway controller has the most independent writes: the default
+/// class, a Service, the record of hosts, and three statuses.
+const MAX_WRITES: usize = 6 * 14;
 /// Maximum number of events that one controller may record in such a minute.
 const MAX_EVENTS: usize = 50;
 

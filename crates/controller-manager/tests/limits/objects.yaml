@@ -57,8 +57,8 @@
 - {kind: PersistentVolume, metadata: {name: disk}, spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], csi: {driver: d, volumeHandle: h}, claimRef: {namespace: shop, name: disk, uid: uid-1}}, status: {phase: Bound}}
 - {kind: Pod, metadata: {name: mounts}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: disk}}]}, status: {phase: Pending}}
 # gateway-controller
-- {kind: GatewayClass, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: kybern}, spec: {controllerName: kybern.io/gateway}}
-- {kind: Gateway, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: public}, spec: {gatewayClassName: kybern, listeners: [{name: web, protocol: HTTP, port: 8088}]}}
+- {kind: GatewayClass, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: own}, spec: {controllerName: kybern.io/gateway}}
+- {kind: Gateway, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: public}, spec: {gatewayClassName: own, listeners: [{name: web, protocol: HTTP, port: 8088}]}}
 - {kind: HTTPRoute, apiVersion: gateway.networking.k8s.io/v1, metadata: {name: shop}, spec: {parentRefs: [{name: public}], hostnames: [route.test]}}
 # expand-controller
 - {kind: PersistentVolume, metadata: {name: growing}, spec: {capacity: {storage: 1Gi}, cinder: {volumeID: h}, claimRef: {namespace: shop, name: growing}}, status: {phase: Bound}}
