@@ -24,7 +24,9 @@ for_each_suite() {
   "$1" runtimes tests/ecosystem/runtimes.sh
   "$1" addons tests/ecosystem/addons.sh
   "$1" patroni env KYBERN="$kybern" tests/ecosystem/patroni.sh
-  "$1" compare compare_api_server
+  "$1" compare compare_control_plane
+  "$1" compare-controllers compare_controllers
+  "$1" compare-nginx compare_nginx
   "$1" compare-kubelet compare_kubelet
   "$1" compatibility tests/compatibility/compatibility.sh a2d14765
   "$1" upgrade tests/compatibility/upgrade.sh a2d14765
@@ -48,10 +50,20 @@ kubernetes_program() {
   download_program "https://dl.k8s.io/release/$version/bin/linux/$(architecture)/$1" "$file" && echo "$file"
 }
 
-compare_api_server() {
+compare_control_plane() { # OPTION...
   local etcd reference
   reference=$(kubernetes_program kube-apiserver) && etcd=$(debian_files trixie etcd-3.5 etcd-server)/usr/bin/etcd &&
-    cargo xtask compare --kube-apiserver "$reference" --etcd "$etcd" --program "$kybern"
+    cargo xtask compare --kube-apiserver "$reference" --etcd "$etcd" --program "$kybern" "$@"
+}
+
+compare_controllers() {
+  kubernetes_program kube-controller-manager && kubernetes_program kube-scheduler && compare_control_plane --controllers
+}
+
+# Installing the package would start a web server on this machine.
+compare_nginx() {
+  local nginx
+  nginx=$(debian_files bookworm nginx nginx)/usr/sbin/nginx && cargo xtask compare --nginx "$nginx" --program "$kybern"
 }
 
 # The environment of the Python client has PyYAML.
@@ -76,10 +88,10 @@ run_suite() { # NAME COMMAND...
 # Prints the table, and fails unless all selected suites have passed.
 report() {
   local name result seconds status=0
-  printf '\n%-18s %-8s %7s\n' SUITE RESULT SECONDS
+  printf '\n%-20s %-8s %7s\n' SUITE RESULT SECONDS
   for name in "${selected[@]}"; do
     read -r result seconds 2>/dev/null <"$state/$name" || result='not run' seconds=-
-    printf '%-18s %-8s %7s\n' "$name" "$result" "$seconds"
+    printf '%-20s %-8s %7s\n' "$name" "$result" "$seconds"
     [ "$result" = passed ] || status=1
   done
   [ $status = 0 ] || die "not all suites have passed; see the logs in $state, and run this again to continue"
