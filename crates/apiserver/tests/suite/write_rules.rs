@@ -430,3 +430,25 @@ async fn only_a_job_without_labels_gets_the_generated_labels() {
     let job = create(json!({"name": "labelled", "labels": {"a": "b"}})).await;
     assert_eq!(job["metadata"]["labels"], json!({"a": "b"}));
 }
+
+#[tokio::test]
+async fn managers_of_an_autoscaler_conflict_across_versions() {
+    let server = TestServer::start().await;
+    let path = |version: &str| format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers");
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 3, "targetCPUUtilizationPercentage": 50});
+    let created = server.call("POST", &path("v1"), &json!({"metadata": {"name": "a"}, "spec": spec})).await.json();
+    assert_eq!(created["metadata"]["managedFields"][0]["apiVersion"], "autoscaling/v1");
+    for (percent, force, code, keeps_field) in [(50, false, 200, true), (70, false, 409, true), (70, true, 200, false)]
+    {
+        let cpu = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}});
+        let config = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"},
+            "spec": {"metrics": [{"type": "Resource", "resource": cpu}]}});
+        let request = http::Request::patch(format!("{}/a?fieldManager=m&force={force}", path("v2")))
+            .header("authorization", "Bearer admin")
+            .header("content-type", "application/apply-patch+yaml");
+        let response = server.http(request.body(config.to_string().into()).expect("a request")).await;
+        assert_eq!(response.code, code, "{}", response.text());
+        assert_eq!(response.text().contains("targetCPUUtilizationPercentage"), keeps_field, "{}", response.text());
+    }
+}
