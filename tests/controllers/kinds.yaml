@@ -76,6 +76,7 @@ kinds:
   CronJob: {resource: batch/v1/cronjobs, show: [status.active.name], template: {spec: {schedule: 0 0 29 2 *, jobTemplate: *job}}}
   HorizontalPodAutoscaler:
     resource: autoscaling/v2/horizontalpodautoscalers
+    show: []
     template: {spec: {maxReplicas: 3, scaleTargetRef: {apiVersion: apps/v1, kind: ReplicaSet, name: $name}}}
   PodDisruptionBudget: {resource: policy/v1/poddisruptionbudgets, show: [status], template: {spec: {selector: *selector}}}
   PriorityClass: {resource: scheduling.k8s.io/v1/priorityclasses, global: true, template: {value: 100}}
@@ -122,6 +123,16 @@ kinds:
     resource: resource.k8s.io/v1/resourceslices
     global: true
     template: {spec: {driver: example.com, nodeName: $id-n1, pool: {name: $id, generation: 1, resourceSliceCount: 1}, devices: [{name: gpu}]}}
+  CertificateSigningRequest:
+    resource: certificates.k8s.io/v1/certificatesigningrequests
+    global: true
+    show: [status.conditions, status.certificate]
+    template:
+      spec:
+        signerName: kubernetes.io/kube-apiserver-client
+        usages: [digital signature, client auth]
+        # O=system:nodes, CN=system:node:a, signed with P-256 and SHA-512
+        request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIcU1JR1JBZ0VBTUM4eEZUQVRCZ05WQkFvTURITjVjM1JsYlRwdWIyUmxjekVXTUJRR0ExVUVBd3dOYzNsegpkR1Z0T201dlpHVTZZVEJaTUJNR0J5cUdTTTQ5QWdFR0NDcUdTTTQ5QXdFSEEwSUFCRXR2NWJwT0NYL1c0NWZUCkRFRnJ0NTZTQUEySUdna0xVa2dZS0g0WHdQVVJUc0Q0T1lZTW5kdlMzUVB0Q1RIUGtDSVYzM1ZhTG1HcU1SczgKMWd2dmpnbWdBREFLQmdncWhrak9QUVFEQkFOSUFEQkZBaUFlUHNaQ0h0WjZlWmdoQmd5RDVLOU1wYU5GQUtGTQpUS1NObU9PbUs0ak81Z0loQU92RFJRZHJ3YTV6Y05UbGc2a1RsZFFNL3pTUUg3SDltVmU4MEJwU2xHS2QKLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==
   CustomResourceDefinition:
     resource: apiextensions.k8s.io/v1/customresourcedefinitions
     global: true

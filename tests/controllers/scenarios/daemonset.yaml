@@ -1,12 +1,12 @@
 - name: pods follow the nodes and their labels
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create DaemonSet agent
     - create Node n3
     - set Node n1: {metadata.labels.scenario: null}
 - name: a protected pod does not keep a new node from getting one
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create DaemonSet agent
     - set Pod agent-*: {deny: DELETE}

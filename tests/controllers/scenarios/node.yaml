@@ -93,3 +93,8 @@
     - create Pod a: {state: stuck}
     - delete Pod a
     - set Node n1: {spec.taints: [{key: a, effect: NoExecute}]}
+- name: a node gets a pod range, unless it has one
+  show: [spec.podCIDRs]
+  steps:
+    - create Node a
+    - create Node b: {spec.podCIDR: 10.42.255.0/25, spec.podCIDRs: [10.42.255.0/25]}

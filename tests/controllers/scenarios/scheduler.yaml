@@ -10,7 +10,7 @@
     - create Node n1
 - name: the emptier node is preferred
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create Pod a: {cpu: "3", spec.nodeName: $id-n1}
     - create Pod b: {cpu: 500m}
@@ -21,7 +21,7 @@
     - set Pod a: {spec.tolerations.9: {key: a, operator: Exists}}
 - name: PreferNoSchedule is avoided
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - set Node n1: {spec.taints: [{key: a, effect: PreferNoSchedule}]}
     - create Pod a
@@ -36,12 +36,12 @@
     - set Pod a: {spec.schedulingGates: null}
 - name: a host port is used once per node
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create ReplicaSet web: {pod.containers.0.ports: [{containerPort: 80, hostPort: 80}]}
 - name: anti-affinity allows one pod per node
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create ReplicaSet web:
         pod.affinity.podAntiAffinity: &web
@@ -50,13 +50,13 @@
     - create Node n3
 - name: affinity waits for the other pod
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create Pod cache: {spec.affinity.podAffinity: *web}
     - create Pod web: {spec.nodeName: $id-n2}
 - name: a full node limits the spread
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create Pod large: {cpu: "4", spec.nodeName: $id-n1}
     - create ReplicaSet web:
@@ -74,7 +74,7 @@
     - set Pod large: {state: null}
 - name: preemption spares pods with a budget
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create PriorityClass high
     - create Pod a: {cpu: "4", spec.nodeName: $id-n1}

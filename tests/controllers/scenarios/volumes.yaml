@@ -64,7 +64,7 @@
     - delete Pod user
 - name: a waiting volume determines the node
   nodes: 2
-  placement: true
+  show: [spec.nodeName]
   steps:
     - create StorageClass disk: {volumeBindingMode: WaitForFirstConsumer, provisioner: kubernetes.io/no-provisioner}
     - create PersistentVolume a:
@@ -86,3 +86,24 @@
     - status VolumeAttachment csi-*: {attached: true}
     - create Pod second: {<<: *user, spec.nodeName: $id-n2}
     - delete Pod first
+- name: an expansion waits for the driver
+  show: [spec.resources.requests, metadata.annotations.volume~kubernetes~io/storage-resizer]
+  steps:
+    - create StorageClass disk: {allowVolumeExpansion: true}
+    - create PersistentVolume a: {spec.nfs: null, spec.csi: {driver: example.com, volumeHandle: $id}}
+    - create PersistentVolumeClaim a
+    - set PersistentVolumeClaim a: {spec.resources.requests.storage: 2Gi}
+- name: the expansion of an in-tree volume goes to its CSI driver
+  show: [spec.resources.requests, metadata.annotations.volume~kubernetes~io/storage-resizer]
+  steps:
+    - create StorageClass disk: {allowVolumeExpansion: true}
+    - create PersistentVolume a: {spec.nfs: null, spec.cinder: {volumeID: $id}}
+    - create PersistentVolumeClaim a
+    - set PersistentVolumeClaim a: {spec.resources.requests.storage: 2Gi}
+- name: a class can forbid expansion
+  show: [spec.resources.requests, metadata.annotations.volume~kubernetes~io/storage-resizer]
+  steps:
+    - create StorageClass disk: {allowVolumeExpansion: false}
+    - create PersistentVolume a: {spec.nfs: null, spec.csi: {driver: example.com, volumeHandle: $id}}
+    - create PersistentVolumeClaim a
+    - set PersistentVolumeClaim a: {spec.resources.requests.storage: 2Gi}

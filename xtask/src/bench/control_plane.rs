@@ -23,7 +23,7 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, nodes: usize) -> Res
     let cgroup = MemoryCgroup::create("kubernetes")?;
     let start = async {
         let mut server = LocalServer::kubernetes(kube_apiserver, etcd, Path::new("/var/lib/kybern"), &[]).await?;
-        let kubeconfig = server.start_controllers(kube_apiserver, &[])?;
+        let kubeconfig = server.start_controllers(kube_apiserver, &[], &[])?;
         Ok((server, kubeconfig))
     };
     let (server, kubeconfig) = cgroup.start_inside(start).await?;

@@ -77,7 +77,12 @@ impl LocalServer {
 
     /// Starts kube-controller-manager and kube-scheduler from the directory of `kube_apiserver`, without their rate
     /// limits. Returns the path of their kubeconfig.
-    pub(crate) fn start_controllers(&mut self, kube_apiserver: &Path, extra_flags: &[String]) -> Result<PathBuf> {
+    pub(crate) fn start_controllers(
+        &mut self,
+        kube_apiserver: &Path,
+        extra_flags: &[String],
+        manager_flags: &[&str],
+    ) -> Result<PathBuf> {
         let [certificate, key, kubeconfig] =
             ["tls.crt", "tls.key", "kubeconfig"].map(|f| self.processes.directory.join(f));
         let server = format!("https://127.0.0.1:{}", self.processes.port);
@@ -95,6 +100,9 @@ impl LocalServer {
         flags.extend_from_slice(extra_flags);
         self.processes.spawn(&kube_apiserver.with_file_name("kube-scheduler"), &flags)?;
         flags.push(format!("--service-account-private-key-file={}", key.display()));
+        flags.push(format!("--cluster-signing-cert-file={}", certificate.display()));
+        flags.push(format!("--cluster-signing-key-file={}", key.display()));
+        flags.extend(manager_flags.iter().map(ToString::to_string));
         flags.push(format!("--flex-volume-plugin-dir={}", self.processes.directory.join("plugins").display()));
         self.processes.spawn(&kube_apiserver.with_file_name("kube-controller-manager"), &flags)?;
         Ok(kubeconfig)

@@ -25,7 +25,8 @@ pub(super) struct Cluster<'a> {
 
 /// The state of one scenario.
 pub(super) struct Observation {
-    shows_placement: bool,
+    /// The paths that summaries have in addition to those of their kind.
+    extra_paths: Vec<String>,
     /// The names of all ControllerRevisions that have existed.
     revision_names: HashSet<String>,
     /// By UID.
@@ -43,9 +44,9 @@ pub(super) struct Observed {
 }
 
 impl Observation {
-    pub(super) fn new(shows_placement: bool) -> Self {
+    pub(super) fn new(extra_paths: Vec<String>) -> Self {
         Self {
-            shows_placement,
+            extra_paths,
             revision_names: HashSet::new(),
             objects: BTreeMap::new(),
             log: Vec::new(),
@@ -155,8 +156,8 @@ impl<'a> Cluster<'a> {
             observation.log.push(format!("deleted {name}"));
             observation.changed_at = Instant::now();
         } else {
-            let placement = observation.shows_placement.then_some("spec.nodeName");
-            let details = summarizer.details(&object, kind.show.iter().flatten().map(String::as_str).chain(placement));
+            let details = summarizer
+                .details(&object, kind.show.iter().flatten().chain(&observation.extra_paths).map(String::as_str));
             let summary = format!("{name} {details}").trim_end().to_owned();
             if old.as_ref().is_none_or(|old| old.summary != summary) {
                 observation.changed_at = Instant::now();

@@ -69,7 +69,7 @@ pub(super) async fn run(args: &super::CompareArgs, reference: Option<(PathBuf, P
     }
     let runner = Runner { clusters: &clusters, recordings: Recordings::read()?, last_id: Cell::new(0) };
     // The node of these sessions stays ready: without any ready node, no pods would be evicted.
-    let shared = runner.new_sessions(false);
+    let shared = runner.new_sessions(&[]);
     let run_all = async {
         try_join_all(shared.iter().map(Session::set_up_cluster)).await?;
         let verdicts = stream::iter(selected).map(|scenario| runner.check(scenario));
@@ -105,7 +105,7 @@ async fn start_kubernetes(kube_apiserver: &Path, etcd: &Path) -> Result<LocalSer
     let gates = format!("--feature-gates={}", gates.join(","));
     let flags = [gates.clone(), "--runtime-config=api/all=true".to_owned()];
     let mut server = LocalServer::kubernetes(kube_apiserver, etcd, &std::env::temp_dir(), &flags).await?;
-    server.start_controllers(kube_apiserver, &[gates])?;
+    server.start_controllers(kube_apiserver, &[gates], &["--allocate-node-cidrs", "--cluster-cidr=10.42.0.0/16"])?;
     Ok(server)
 }
 
@@ -141,9 +141,9 @@ impl<'a> Runner<'a> {
         self.clusters.len() == 1
     }
 
-    fn new_sessions(&self, shows_placement: bool) -> Vec<Session<'a>> {
+    fn new_sessions(&self, extra_paths: &[String]) -> Vec<Session<'a>> {
         let id = format!("case{}", self.last_id.replace(self.last_id.get() + 1));
-        self.clusters.iter().map(|cluster| Session::new(cluster, &id, shows_placement)).collect()
+        self.clusters.iter().map(|cluster| Session::new(cluster, &id, extra_paths)).collect()
     }
 
     /// Runs a scenario. Returns it with its verdict, and with its changes unless it has failed.
@@ -164,7 +164,7 @@ impl<'a> Runner<'a> {
     }
 
     async fn run(&self, scenario: &Scenario) -> Result<Vec<Change>> {
-        let sessions = self.new_sessions(scenario.placement);
+        let sessions = self.new_sessions(&scenario.show);
         // Slow starts make a rollout use all the unavailability that it allows itself.
         let start_time = if self.is_replay() { POLL_INTERVAL } else { SETTLE_TIME / 3 };
         let result = with_nodes(&sessions, start_time, self.run_steps(scenario, &sessions)).await;

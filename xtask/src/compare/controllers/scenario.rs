@@ -74,7 +74,7 @@ pub(super) struct Scenario {
     #[serde(default = "one")]
     pub(super) nodes: usize,
     #[serde(default)]
-    pub(super) placement: bool,
+    pub(super) show: Vec<String>,
     #[serde(default)]
     pub(super) slow: bool,
     pub(super) differs: Option<String>,

@@ -24,8 +24,8 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(cluster: &'a Cluster<'a>, id: &str, shows_placement: bool) -> Self {
-        let observation = Rc::new(RefCell::new(Observation::new(shows_placement)));
+    pub(super) fn new(cluster: &'a Cluster<'a>, id: &str, extra_paths: &[String]) -> Self {
+        let observation = Rc::new(RefCell::new(Observation::new(extra_paths.to_vec())));
         cluster.observations.borrow_mut().insert(id.to_owned(), Rc::clone(&observation));
         Self { cluster, id: id.to_owned(), observation, created: RefCell::default(), previous: RefCell::default() }
     }
@@ -135,7 +135,7 @@ impl<'a> Session<'a> {
         let path = self.path(&object)?;
         let response = match verb {
             "set" => self.update(&path, &fields).await,
-            "status" => self.update(&format!("{path}/status"), &json!({ "status": fields })).await,
+            "status" | "approval" => self.update(&format!("{path}/{verb}"), &json!({ "status": fields })).await,
             "delete" => self.cluster.send(Request::new("DELETE", path, fields)).await,
             "evict" => {
                 let metadata = json!({"name": object["metadata"]["name"]});

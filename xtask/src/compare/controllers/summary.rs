@@ -65,6 +65,11 @@ impl Summarizer<'_> {
         let is_shown = |word: &str| !word.is_empty() && !self.ignored.iter().any(|ignored| ignored == word);
         match value {
             Value::Null => None,
+            // "-----BEGIN" in base64.
+            Value::String(word) if word.starts_with("LS0tLS1CRUdJT") => Some("PEM".to_owned()),
+            Value::String(word) if word.starts_with("10.42.") && word.ends_with(".0/24") => {
+                Some("10.42.*/24".to_owned())
+            }
             Value::String(word) => is_shown(word).then(|| self.name(word)),
             Value::Array(values) => self.list(values.iter()),
             Value::Object(_) if value["type"].is_string() && value["status"].is_string() => {
