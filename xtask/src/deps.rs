@@ -183,6 +183,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "simulation",
         &[
             "api",
+            "node-agent",
+            "node-runtime",
             "admission",
             "apiserver",
             "authn",

@@ -10,14 +10,19 @@
 
 mod cluster;
 mod executor;
+mod kinds;
 mod ledger;
+mod nodes;
+mod objects;
 #[expect(dead_code, reason = "the store's own simulation has more faults")]
 #[path = "../../raftstore/src/testing/platform/mod.rs"]
 mod platform;
+mod promises;
 mod run;
 mod scenario;
 mod seeds;
 mod time;
+mod users;
 mod world;
 
 use clap::Parser;

@@ -1,0 +1,152 @@
+//! The promises about objects, which docs/reference/guarantees.md lists for users.
+//!
+//! Controllers decide from caches, in Kubernetes too. A decision is therefore wrong only if no state that its
+//! controller may have seen justifies it. Those are the states since the *horizon*: a few seconds ago, or before the
+//! start of the faults that may still delay a cache.
+
+mod allocation;
+pub(crate) mod convergence;
+mod deletion;
+mod disruption;
+pub(crate) mod history;
+mod jobs;
+mod rollouts;
+
+use crate::kinds::{Kind, NAMESPACE, POD};
+use crate::objects::{Object, Objects, Versions, since};
+use crate::world::{Fault, FaultKind};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The longest time from a change until the last write that was planned without it, if there are no faults.
+const NORMAL_DELAY: Duration = Duration::from_secs(3);
+/// The time that caches need to catch up after a fault.
+const CACHE_RECOVERY: Duration = Duration::from_secs(12);
+/// The time after a fault in which a status may be outdated, because its controller backs off.
+const STATUS_RECOVERY: Duration = Duration::from_secs(70);
+
+/// A function that returns the violation of a promise, if a change causes one.
+type Promise = fn(&Change<'_>) -> Option<Violation>;
+
+const PROMISES: &[Promise] = &[
+    deletion::owned_objects_stay,
+    deletion::claimed_volumes_stay,
+    deletion::used_claims_stay,
+    allocation::nothing_is_assigned_twice,
+    allocation::nodes_are_not_overbooked,
+    allocation::quotas_hold,
+    rollouts::deployments_limit_their_surge,
+    rollouts::deployments_stay_available,
+    rollouts::stateful_sets_start_in_order,
+    rollouts::stateful_sets_stay_available,
+    rollouts::daemon_sets_limit_their_surge,
+    rollouts::daemon_sets_stay_available,
+    jobs::no_pod_counts_twice,
+    jobs::no_success_is_lost,
+    disruption::budgets_hold,
+    disruption::live_nodes_keep_their_pods,
+    disruption::live_nodes_become_ready,
+];
+
+/// A broken promise.
+pub(crate) struct Violation {
+    text: String,
+    /// The kind, namespace and name of each object whose history explains it.
+    involved: Vec<(Kind, String, String)>,
+}
+
+impl Violation {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), involved: Vec::new() }
+    }
+    /// Creates a violation whose text starts with the object's name.
+    pub(crate) fn of(object: &Object, text: impl AsRef<str>) -> Self {
+        Self::new(format!("{object} {}", text.as_ref())).with([object])
+    }
+    pub(crate) fn with<'a>(mut self, objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        self.involved.extend(objects.into_iter().map(|o| (o.kind, o.namespace.clone(), o.name.clone())));
+        self
+    }
+}
+
+/// Checks the latest change, which has produced `new`.
+pub(crate) fn check(objects: &Objects, new: &Object, faults: &[Fault]) -> Option<Violation> {
+    let old = objects.versions_of(new).iter().nth_back(1).map(Rc::as_ref).filter(|old| !old.is_removed);
+    let harmless = [FaultKind::NodeCutOff, FaultKind::ClockJump, FaultKind::RefusingWebhook];
+    let change = Change { objects, old, new, faults, horizon: horizon(faults, &harmless, CACHE_RECOVERY, new.at) };
+    PROMISES.iter().find_map(|promise| promise(&change))
+}
+
+/// Returns the latest time whose state everyone knows at `now`. `faults` are sorted by their start.
+fn horizon(faults: &[Fault], harmless: &[FaultKind], recovery: Duration, now: Duration) -> Duration {
+    let mut time = now;
+    for fault in faults.iter().rev().filter(|fault| !harmless.contains(&fault.kind)) {
+        if fault.end.is_none_or(|end| end + recovery >= time) {
+            time = time.min(fault.start);
+        }
+    }
+    time.saturating_sub(NORMAL_DELAY)
+}
+
+/// A committed change to one object.
+#[derive(Clone, Copy)]
+struct Change<'a> {
+    /// The state after the change.
+    objects: &'a Objects,
+    old: Option<&'a Object>,
+    new: &'a Object,
+    faults: &'a [Fault],
+    horizon: Duration,
+}
+
+impl<'a> Change<'a> {
+    /// Moves the horizon back for decisions that rely on a status which a controller must have written.
+    fn relying_on_status(&self) -> Self {
+        Self { horizon: horizon(self.faults, &[FaultKind::NodeCutOff], STATUS_RECOVERY, self.new.at), ..*self }
+    }
+    /// Returns true if no fault can hide its own writes from a controller.
+    fn is_calm(&self) -> bool {
+        self.horizon + NORMAL_DELAY >= self.new.at
+    }
+    /// Returns the new version if it has this kind and still exists.
+    fn written(&self, kind: Kind) -> Option<&'a Object> {
+        (self.new.kind == kind && !self.new.is_removed).then_some(self.new)
+    }
+    fn created(&self, kind: Kind) -> Option<&'a Object> {
+        self.written(kind).filter(|_| self.old.is_none())
+    }
+    /// Returns the old version if this change deletes it, and no user has deleted the object or its namespace.
+    fn deleted_by_controller(&self) -> Option<&'a Object> {
+        let old = self.old.filter(|old| self.new.is_deleted() && !old.is_deleted())?;
+        let namespace = since(self.objects.versions(NAMESPACE, "", &old.namespace), self.horizon);
+        let is_requested = self.objects.requested_deletions.contains(&old.uid);
+        (!is_requested && !namespace.iter().any(|version| version.is_deleted())).then_some(old)
+    }
+    /// Returns the changed object's owner of this kind, unless that is being deleted.
+    fn owner(&self, kind: Kind) -> Option<&'a Object> {
+        self.objects.owners(self.new).find(|owner| owner.kind == kind && !owner.is_deleted())
+    }
+    /// Returns the versions of an object that a cache may show.
+    fn recent(&self, object: &Object) -> &'a Versions {
+        since(self.objects.versions_of(object), self.horizon)
+    }
+    /// Returns true if every cache shows the object, in a version that satisfies `condition`.
+    fn always(&self, object: &Object, condition: impl Fn(&Object) -> bool) -> bool {
+        let versions = self.recent(object);
+        let mut earlier = versions.iter().filter(|version| version.revision < self.new.revision);
+        versions[0].at <= self.horizon && earlier.all(|version| version.uid == object.uid && condition(version))
+    }
+    /// Returns the other pods in the namespace that a cache may show as ready and `is_selected`, in their last version.
+    fn possibly_ready_pods(&self, is_selected: impl Fn(&Object) -> bool) -> Vec<&'a Object> {
+        let mut pods = BTreeMap::new();
+        for pod in self.objects.histories(POD).flat_map(|versions| since(versions, self.horizon)) {
+            let is_other = pod.namespace == self.new.namespace && pod.name != self.new.name;
+            if is_other && pod.is_ready() && is_selected(pod) {
+                let last = self.objects.versions_of(pod).iter().rfind(|version| version.uid == pod.uid);
+                pods.insert(&pod.name, last.unwrap_or(pod).as_ref());
+            }
+        }
+        pods.into_values().collect()
+    }
+}
