@@ -3,17 +3,14 @@
 use crate::error::{Error, Result};
 use crate::pki::{IssuedCertificate, certificates};
 use arc_swap::ArcSwap;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use std::sync::Arc;
 
 /// Returns the shared cryptography provider.
@@ -68,60 +65,18 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// Accepts any client certificate whose key the client holds, and also connections without a certificate.
-/// [`crate::X509Authenticator`] checks on every request whether the certificate is trusted.
-#[derive(Debug)]
-struct PossessionVerifier {
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientCertVerifier for PossessionVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> std::result::Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.algorithms)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
 /// Returns the server configuration for the API port: HTTP/2 and HTTP/1.1, with optional client certificates.
 ///
 /// # Errors
 /// If the cryptography provider does not support the default TLS versions.
 pub fn api_server(identity: Arc<Identity>) -> Result<ServerConfig> {
     let provider = provider();
-    let verifier = PossessionVerifier { algorithms: provider.signature_verification_algorithms };
+    // `X509Authenticator` checks on every request whether the certificate is trusted.
+    let verifier = kybern_tls::optional_client_verifier(Vec::new());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(Error::Tls)?
-        .with_client_cert_verifier(Arc::new(verifier))
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
@@ -167,83 +122,19 @@ impl TrustStore {
     }
 }
 
-impl ServerCertVerifier for TrustStore {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        self.0.load().server_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().server_verifier.verify_tls12_signature(message, cert, dss)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().server_verifier.verify_tls13_signature(message, cert, dss)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.load().server_verifier.supported_verify_schemes()
-    }
-}
-
-impl ClientCertVerifier for TrustStore {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // No CA names are sent to the client as hints: the CAs may change during a handshake, and no Kybern client uses
-        // such hints.
-        &[]
-    }
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> std::result::Result<ClientCertVerified, rustls::Error> {
-        self.0.load().client_verifier.verify_client_cert(end_entity, intermediates, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().client_verifier.verify_tls12_signature(message, cert, dss)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().client_verifier.verify_tls13_signature(message, cert, dss)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.load().client_verifier.supported_verify_schemes()
-    }
-}
-
 /// Returns the server configuration for the port that Raft peers connect to, which requires certificates signed by the
 /// peer CA. Sessions are not resumed: a resumed session would rely on a CA that may no longer be trusted.
 ///
 /// # Errors
 /// If the cryptography provider does not support the default TLS versions.
 pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<ServerConfig> {
+    let verifier = kybern_tls::required_client_verifier(Box::new(move |leaf, intermediates, now| {
+        trust.0.load().client_verifier.verify_client_cert(leaf, intermediates, now).map(drop)
+    }));
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Tls)?
-        .with_client_cert_verifier(trust)
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -257,11 +148,14 @@ pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<Se
 /// # Errors
 /// If the cryptography provider does not support the default TLS versions.
 pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result<ClientConfig> {
+    let verifier = kybern_tls::server_verifier(Box::new(move |leaf, intermediates, name, now| {
+        trust.0.load().server_verifier.verify_server_cert(leaf, intermediates, name, &[], now).map(drop)
+    }));
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Tls)?
         .dangerous()
-        .with_custom_certificate_verifier(trust);
+        .with_custom_certificate_verifier(verifier);
     let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(identity),
         None => builder.with_no_client_auth(),
@@ -276,11 +170,25 @@ pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result
 /// # Errors
 /// If the cryptography provider does not support the default TLS versions.
 pub fn pinned_client(ca_hash: [u8; 32]) -> Result<ClientConfig> {
+    let verifier = kybern_tls::server_verifier(Box::new(move |end_entity, intermediates, server_name, now| {
+        // The server sends the CA's certificate in its chain.
+        let pinned_ca = intermediates
+            .iter()
+            .find(|der| has_hash(der, ca_hash))
+            .ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
+        let store = root_store(&[pinned_ca.clone().into_owned()])
+            .map_err(|_| rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider())
+            .build()
+            .map_err(|e| rustls::Error::General(e.to_string()))?
+            .verify_server_cert(end_entity, intermediates, server_name, &[], now)
+            .map(drop)
+    }));
     Ok(ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Tls)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier(ca_hash)))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth())
 }
 
@@ -294,49 +202,4 @@ fn root_store(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore> 
 
 fn has_hash(der: &[u8], hash: [u8; 32]) -> bool {
     aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der).as_ref() == hash
-}
-
-/// Accepts certificates signed by the CA with this hash. The server sends the CA's certificate in its chain.
-#[derive(Debug)]
-struct PinnedCaVerifier([u8; 32]);
-
-impl ServerCertVerifier for PinnedCaVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        let pinned_ca = intermediates
-            .iter()
-            .find(|der| has_hash(der, self.0))
-            .ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        let store = root_store(&[pinned_ca.clone().into_owned()])
-            .map_err(|_| rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider())
-            .build()
-            .map_err(|e| rustls::Error::General(e.to_string()))?
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
-    }
 }

@@ -5,12 +5,11 @@ use http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key};
+pub use kybern_tls::ServerCheck as CertificateCheck;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, RootCertStore};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -20,7 +19,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use x509_parser::prelude::{X509Certificate, X509Version};
 
 /// Timeout for a connection attempt, after which the next server is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,18 +57,12 @@ pub fn insecure_tls_config(protocols: &[&[u8]]) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// Accepts or rejects a server, given its certificate, the intermediate certificates, its name and the current time.
-pub type CertificateCheck = Box<
-    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), rustls::Error>
-        + Send
-        + Sync,
->;
-
 /// Returns a configuration that accepts a server if its certificate passes `check`, and it holds the certificate's key.
 pub fn custom_tls_config(check: CertificateCheck) -> ClientConfig {
-    let builder = ClientConfig::builder();
-    let verifier = CustomVerifier { check, algorithms: builder.crypto_provider().signature_verification_algorithms };
-    builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
+    ClientConfig::builder()
+        .dangerous()
+        .with_custom_certificate_verifier(kybern_tls::server_verifier(check))
+        .with_no_client_auth()
 }
 
 /// Adds a client certificate chain and its key (PEM) to a configuration.
@@ -79,63 +71,6 @@ pub(crate) fn with_identity(config: Arc<ClientConfig>, chain: &[u8], key: &[u8])
     let identity = CertifiedKey::from_der(certificates(chain)?, private_key(key)?, config.crypto_provider())?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     Ok(Arc::new(config))
-}
-
-struct CustomVerifier {
-    check: CertificateCheck,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl std::fmt::Debug for CustomVerifier {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CustomVerifier").finish_non_exhaustive()
-    }
-}
-
-impl ServerCertVerifier for CustomVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        (self.check)(end_entity, intermediates, server_name, now).map(|()| ServerCertVerified::assertion())
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let parsed = parse_any_version(cert)?;
-        if parsed.version() != X509Version::V1 {
-            return verify_tls12_signature(message, cert, dss, &self.algorithms);
-        }
-        let key = &parsed.public_key().subject_public_key.data;
-        let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
-        let mut algorithms = schemes.flat_map(|(_, algorithms)| algorithms.iter());
-        let is_valid = algorithms.any(|algorithm| algorithm.verify_signature(key, message, dss.signature()).is_ok());
-        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let key = parse_any_version(cert)?.tbs_certificate.subject_pki.raw;
-        verify_tls13_signature_with_raw_key(message, &key.into(), dss, &self.algorithms)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-/// Parses a certificate. Unlike webpki, this accepts X.509 v1, which `openssl x509 -req` writes.
-fn parse_any_version(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
-    x509_parser::parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)
 }
 
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {

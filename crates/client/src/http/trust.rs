@@ -3,11 +3,11 @@
 use super::Error;
 use super::tls::certificates;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::sync::Arc;
 
 /// Locations of the system's CA bundle in different distributions.
@@ -48,7 +48,14 @@ pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Res
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
     let webpki = webpki.build().map_err(|e| rustls::Error::General(e.to_string()))?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier { webpki, trusted_certificates });
+    let verifier = kybern_tls::server_verifier(Box::new(move |leaf, intermediates, name, now| {
+        // Many servers use a self-signed certificate, which webpki rejects because it is a CA certificate.
+        if trusted_certificates.iter().any(|certificate| certificate == leaf) {
+            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+            return check_validity_period(leaf, now);
+        }
+        webpki.verify_server_cert(leaf, intermediates, name, &[], now).map(drop)
+    }));
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
@@ -65,49 +72,5 @@ fn check_validity_period(certificate: &CertificateDer<'_>, now: UnixTime) -> Res
         now if now < validity.not_before.timestamp() => Err(invalid(CertificateError::NotValidYet)),
         now if now > validity.not_after.timestamp() => Err(invalid(CertificateError::Expired)),
         _ => Ok(()),
-    }
-}
-
-/// Accepts certificates that webpki accepts, and certificates that are themselves in the trusted set. Many servers use
-/// a self-signed certificate, which webpki rejects because it is a CA certificate.
-#[derive(Debug)]
-struct Verifier {
-    webpki: Arc<WebPkiServerVerifier>,
-    trusted_certificates: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.trusted_certificates.iter().any(|certificate| certificate == end_entity) {
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-            return check_validity_period(end_entity, now).map(|()| ServerCertVerified::assertion());
-        }
-        self.webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.webpki.verify_tls12_signature(message, cert, dss)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.webpki.verify_tls13_signature(message, cert, dss)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.webpki.supported_verify_schemes()
     }
 }

@@ -1,14 +1,12 @@
 //! The TLS configuration of a Gateway's listener. Sessions cannot be resumed with another configuration, so a client
 //! cannot skip the verification of its certificate.
 
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{RootCertStore, ServerConfig};
 use std::sync::Arc;
 
 /// Returns the configuration. `clients` has the CAs for client certificates, and is true if these are optional.
@@ -22,7 +20,11 @@ pub(super) fn config(
         None => WebPkiClientVerifier::no_client_auth(),
         Some((roots, is_optional)) => {
             let strict = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
-            if is_optional { Arc::new(AcceptAll(strict)) as Arc<dyn ClientCertVerifier> } else { strict }
+            if is_optional {
+                kybern_tls::optional_client_verifier(strict.root_hint_subjects().to_vec())
+            } else {
+                strict
+            }
         }
     };
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
@@ -45,45 +47,5 @@ impl ResolvesServerCert for Candidates {
             verify_server_name(&certificate, &ServerName::try_from(hello.server_name()?).ok()?).ok()
         };
         self.0.iter().find(|candidate| self.0.len() == 1 || check(candidate).is_some()).or(self.0.first()).cloned()
-    }
-}
-
-/// Asks for a client certificate, but accepts any or none (`AllowInsecureFallback`).
-#[derive(Debug)]
-struct AcceptAll(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for AcceptAll {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, leaf, signature)
-    }
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, leaf, signature)
-    }
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }

@@ -1,0 +1,12 @@
+//! Certificate verifiers for rustls. The caller decides which certificates to accept, and the verifier checks that the
+//! peer holds the certificate's key.
+
+mod client;
+mod server;
+
+pub use client::{ClientCheck, optional_client_verifier, required_client_verifier};
+pub use server::{ServerCheck, server_verifier};
+
+fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
+    rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms
+}
