@@ -5,7 +5,6 @@ use super::error_chain;
 use super::proxy::{Proxies, Proxy};
 use super::tls::Stream;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Uri, header};
 use http_body_util::Full;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -16,13 +15,13 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tower::ServiceExt;
+use tower::util::BoxCloneSyncService;
 
 /// Timeout for the TCP handshake, which a host's addresses of one family share.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +31,7 @@ const USER_AGENT: &str = concat!("kybern/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP client for a service outside the cluster.
 pub struct ExternalClient {
-    client: Client<ExternalConnector, Full<Bytes>>,
+    client: Client<BoxedConnector, Full<Bytes>>,
     proxies: Arc<Proxies>,
 }
 
@@ -45,6 +44,7 @@ impl ExternalClient {
     fn with_proxies(tls: Option<Arc<ClientConfig>>, proxies: Proxies) -> Self {
         let proxies = Arc::new(proxies);
         let connector = ExternalConnector { tls, proxies: proxies.clone() };
+        let connector = with_timeout(CONNECT_TIMEOUT, move |uri| connector.clone().connect(uri));
         Self { client: Client::builder(TokioExecutor::new()).build(connector), proxies }
     }
 
@@ -112,6 +112,22 @@ pub(super) async fn start_tls(
 
 pub(super) type ExternalStream = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
+pub(super) type BoxedConnector = BoxCloneSyncService<Uri, ExternalStream, io::Error>;
+
+/// Turns a function into a connector that gives up after `timeout`.
+pub(super) fn with_timeout<F>(
+    timeout: Duration,
+    connect: impl Fn(Uri) -> F + Clone + Send + Sync + 'static,
+) -> BoxedConnector
+where
+    F: Future<Output = io::Result<ExternalStream>> + Send + 'static,
+{
+    BoxedConnector::new(tower::service_fn(move |uri| {
+        let connection = connect(uri);
+        async move { tokio::time::timeout(timeout, connection).await? }
+    }))
+}
+
 #[derive(Clone)]
 struct ExternalConnector {
     tls: Option<Arc<ClientConfig>>,
@@ -140,21 +156,6 @@ impl ExternalConnector {
             None => connect_tcp(uri).await?,
         };
         start_tls(tls, name, tcp).await
-    }
-}
-
-impl tower_service::Service<Uri> for ExternalConnector {
-    type Response = ExternalStream;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<ExternalStream>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move { tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(uri)).await? })
     }
 }
 

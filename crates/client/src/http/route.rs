@@ -1,9 +1,10 @@
 //! Connections to an API server, directly or through the proxy that a kubeconfig names.
 
-use super::external::{CONNECT_TIMEOUT, ExternalStream, open_tunnel, proxy_error, start_tls, tcp_connector};
+use super::external::{
+    BoxedConnector, CONNECT_TIMEOUT, ExternalStream, open_tunnel, proxy_error, start_tls, tcp_connector, with_timeout,
+};
 use super::proxy::Proxy;
 use super::tls::Stream;
-use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
@@ -13,7 +14,6 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
@@ -49,7 +49,28 @@ impl Route {
 
     /// Returns a connector that takes this route.
     pub fn connector(&self, tls: Arc<ClientConfig>) -> ApiConnector {
-        ApiConnector { route: self.clone(), tls }
+        let (route, timeout) = (self.clone(), if self.proxy.is_some() { CONNECT_TIMEOUT } else { DIRECT_TIMEOUT });
+        with_timeout(timeout, move |uri| route.clone().connect(tls.clone(), uri))
+    }
+
+    async fn connect(self, tls: Arc<ClientConfig>, uri: Uri) -> io::Result<ExternalStream> {
+        let is_plain = uri.scheme_str() == Some("http");
+        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 }));
+        let target: Uri = format!("{host}:{port}").parse().map_err(io::Error::other)?;
+        let host = host.trim_matches(['[', ']']);
+        let tcp = match self.proxy {
+            Some(ApiProxy::Http(proxy)) => open_tunnel(proxy, target).await?,
+            Some(ApiProxy::Socks(proxy, socks)) => {
+                socks.oneshot(target).await.map_err(|error| proxy_error(&proxy, &error))?.into_inner()
+            }
+            None => TcpStream::connect((host, port)).await?,
+        };
+        tcp.set_nodelay(true)?;
+        if is_plain {
+            return Ok(Stream { io: TokioIo::new(Either::Left(tcp)), is_http2: false, is_proxied: false });
+        }
+        let name = self.server_name.map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
+        start_tls(tls, name.map_err(io::Error::other)?, tcp).await
     }
 }
 
@@ -69,46 +90,4 @@ impl ApiProxy {
 }
 
 /// Opens connections to API servers. Only `http` URLs, such as that of `kubectl proxy`, get no TLS.
-#[derive(Clone)]
-pub struct ApiConnector {
-    route: Route,
-    tls: Arc<ClientConfig>,
-}
-
-impl ApiConnector {
-    async fn connect(self, uri: Uri) -> io::Result<ExternalStream> {
-        let is_plain = uri.scheme_str() == Some("http");
-        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 }));
-        let target: Uri = format!("{host}:{port}").parse().map_err(io::Error::other)?;
-        let host = host.trim_matches(['[', ']']);
-        let tcp = match self.route.proxy {
-            Some(ApiProxy::Http(proxy)) => open_tunnel(proxy, target).await?,
-            Some(ApiProxy::Socks(proxy, socks)) => {
-                socks.oneshot(target).await.map_err(|error| proxy_error(&proxy, &error))?.into_inner()
-            }
-            None => TcpStream::connect((host, port)).await?,
-        };
-        tcp.set_nodelay(true)?;
-        if is_plain {
-            return Ok(Stream { io: TokioIo::new(Either::Left(tcp)), is_http2: false, is_proxied: false });
-        }
-        let name = self.route.server_name.map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
-        start_tls(self.tls, name.map_err(io::Error::other)?, tcp).await
-    }
-}
-
-impl tower_service::Service<Uri> for ApiConnector {
-    type Response = ExternalStream;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<ExternalStream>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let timeout = if self.route.proxy.is_some() { CONNECT_TIMEOUT } else { DIRECT_TIMEOUT };
-        let connection = self.clone().connect(uri);
-        Box::pin(async move { tokio::time::timeout(timeout, connection).await? })
-    }
-}
+pub type ApiConnector = BoxedConnector;
