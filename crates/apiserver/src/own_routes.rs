@@ -97,6 +97,7 @@ pub const ROUTES: &[OwnRoute] = &[
     route(Port::Api, "/kybern/v1/snapshot", Callers::Permitted(permission("create", "snapshots"))),
     route(Port::Api, "/kybern/v1/upgrade", Callers::Upgraders),
     route(Port::Api, "/kybern/v1/upgrade-witness", Callers::Upgraders),
+    route(Port::Api, "/kybern/v1/volumes", Callers::UrlPermitted),
     route(Port::Api, CALL_PATH, Callers::Agents),
     route(Port::Api, "/kybern.node.v1.Node/Feed", Callers::Agents),
     route(Port::Api, "/kybern.node.v1.Node/Servers", Callers::Agents),

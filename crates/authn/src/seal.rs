@@ -57,7 +57,7 @@ impl KeyRing {
     }
 
     /// Creates a ring that contains only this key.
-    pub(crate) fn from_key(secret: [u8; 32]) -> Self {
+    pub fn from_key(secret: [u8; 32]) -> Self {
         Self { keys: vec![Key { id: 1, secret }] }
     }
 

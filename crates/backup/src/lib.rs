@@ -4,3 +4,4 @@
 pub mod history;
 pub mod migration;
 pub mod snapshot;
+pub mod target;

@@ -144,11 +144,33 @@ cases:
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {metadata: {resourceVersion: "10"}, status: {capacity: {storage: 5Gi}}}
-  - name: snapshots and clones are not supported as data sources
+  - name: snapshots are not supported as data sources
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {dataSourceRef: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: s}}}}
-    want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": only a CSI driver can create a volume from a snapshot or another claim"}]
+    want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": only a CSI driver can create a volume from a VolumeSnapshot"}]
   - name: a populator provides the volume for other data sources
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {dataSourceRef: {apiGroup: example.com, kind: Backup, name: b}}}}
+    want: []
+  - name: no node may mount a clone before it is filled
+    key: shop/data
+    with: {PersistentVolumeClaim data: {spec: {dataSourceRef: {kind: PersistentVolumeClaim, name: old}}}}
+    want:
+      - create: persistentvolumes
+        object: {metadata: {annotations: {kybern.io/node: "", volumes.kybern.io/fill: '{"source":{"claim":"old"},"node":"n1"}'}}}
+  - name: a volume from a backup gets the size limit of its class
+    key: shop/data
+    with:
+      PersistentVolumeClaim data: {spec: {dataSourceRef: {apiGroup: volumes.kybern.io, kind: VolumeBackup, name: old}}}
+      StorageClass local-path: {parameters: {enforceSize: "true"}}
+    want:
+      - create: persistentvolumes
+        object: {metadata: {annotations: {volumes.kybern.io/enforce-size: "true", volumes.kybern.io/fill: '{"source":{"namedBackup":"old"},"node":"n1"}'}}}
+  - name: an invalid size parameter is reported
+    key: shop/data
+    with: {StorageClass local-path: {parameters: {enforceSize: strict}}}
+    want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": the parameter enforceSize must be true or false"}]
+  - name: a released volume is kept until its move has ended
+    key: volume pvc-x
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: "", volumes.kybern.io/moving: "{}"}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: []

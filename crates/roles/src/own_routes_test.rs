@@ -52,6 +52,11 @@ const EXPECTED: &[(&str, &str)] = &[
     ("/kybern/v1/snapshot", "backup cluster-admin masters"),
     ("/kybern/v1/upgrade", "masters"),
     ("/kybern/v1/upgrade-witness", "masters"),
+    (
+        "/kybern/v1/volumes",
+        "edit view wildcard-read wildcard-get urls backup cluster-admin masters node ingress server joining-agent \
+         joining-server",
+    ),
     ("/kybern.node.v1.Node/Call", AGENTS),
     ("/kybern.node.v1.Node/Feed", AGENTS),
     ("/kybern.node.v1.Node/Servers", AGENTS),

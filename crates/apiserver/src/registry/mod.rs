@@ -30,8 +30,10 @@ pub(crate) mod scale;
 pub(crate) mod schemas;
 mod system_objects;
 mod unsafe_delete;
+mod volume_moves;
 pub(crate) mod writable_fields;
 mod write_admission;
 pub(crate) mod writer;
 
 pub use allocator::imported_allocations;
+pub use volume_moves::volume_manager_user;

@@ -3,7 +3,7 @@
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
 use crate::registry::writer::ObjectWriter;
-use crate::registry::{certificate_requests, metadata};
+use crate::registry::{certificate_requests, metadata, volume_moves};
 use kybern_admission::Operation;
 use kybern_api::error::Status;
 use kybern_json::Value;
@@ -74,8 +74,9 @@ impl ObjectWriter<'_> {
     pub(super) fn validate(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
         let def = self.resource.def();
         let context = self.strategy_context();
+        let moved = old.and_then(|old| volume_moves::with_new_location(def, &self.auth.attributes.user, obj, old));
         let mut causes = Vec::new();
-        let warnings = kybern_api::validate::object(&context, obj, old, &mut causes);
+        let warnings = kybern_api::validate::object(&context, obj, moved.as_ref().or(old), &mut causes);
         if causes.is_empty() {
             certificate_requests::validate(&context, obj, old, &mut causes);
         }

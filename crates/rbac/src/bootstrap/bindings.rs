@@ -65,6 +65,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ),
     ("kybern:ingress", "kybern:ingress", &[ServiceAccount(kybern_api::ingress::SERVICE_ACCOUNT)]),
     ("kybern:overview", "kybern:overview", &[Group("system:authenticated")]),
+    ("kybern:volumes", "kybern:volumes", &[Group("system:authenticated")]),
     ("kybern:server-joiner", "kybern:server-joiner", &[Group("system:bootstrappers:kybern:servers")]),
 ];
 

@@ -208,6 +208,7 @@ const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
     ),
     // The console's overview, which contains only what its user may read.
     ("kybern:overview", &[(NON_RESOURCE_URLS, "/kybern/v1/overview", "post")]),
+    ("kybern:volumes", &[(NON_RESOURCE_URLS, "/kybern/v1/volumes", "post")]),
     // Allows a joining server to fetch the cluster's keys.
     ("kybern:server-joiner", &[(NON_RESOURCE_URLS, "/kybern/v1/server-bundle", "post")]),
 ];

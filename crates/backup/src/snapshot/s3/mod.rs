@@ -1,6 +1,7 @@
 //! Stores copies of snapshots in a bucket on S3 or a compatible service.
 
 mod objects;
+mod storage;
 
 use super::directory::{EXTENSION, SnapshotEntry, UnfinishedSnapshot};
 use super::format::{Header, MAX_PREAMBLE_BYTES, SnapshotFile};

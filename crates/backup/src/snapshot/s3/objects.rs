@@ -15,6 +15,7 @@ use kybern_client::http::{ExternalClient, TrustSource, tls_config_with_trust};
 use md5::{Digest, Md5};
 use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
+use std::ops::Range;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -26,6 +27,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 pub(super) const PART_BYTES: usize = 8 << 20;
 /// Maximum size in bytes of an XML response.
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
+/// Maximum size in bytes of an object that is read into memory.
+const MAX_OBJECT_BYTES: usize = 128 << 20;
 /// A listing ends with an error after this many pages, which hold up to 1,000 objects each.
 const MAX_PAGES: usize = 1_000;
 /// The ALPN protocols that the client offers.
@@ -77,6 +80,25 @@ impl Objects {
         Ok(self.send(action, Bytes::new()).await?.into_body())
     }
 
+    /// Reads an object, or a part of it, into memory. The result is shorter than `range` if the object ends earlier.
+    pub(super) async fn read(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        let mut action = self.bucket.get_object(Some(&self.credentials), key);
+        if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
+            action.headers_mut().insert("range", format!("bytes={}-{}", range.start, range.end - 1));
+        }
+        let response = self.send(action, Bytes::new()).await?;
+        let ignored_range = range.filter(|_| response.status() != StatusCode::PARTIAL_CONTENT);
+        let content = read_body(response, MAX_OBJECT_BYTES, UPLOAD_TIMEOUT).await?;
+        let Some(range) = ignored_range else { return Ok(content) };
+        let end = usize::try_from(range.end)?.min(content.len());
+        Ok(content.slice(usize::try_from(range.start)?.min(end)..end))
+    }
+
+    /// Writes an object in one request.
+    pub(super) async fn put_whole(&self, key: &str, content: Bytes) -> Result<()> {
+        self.send(self.bucket.put_object(Some(&self.credentials), key), content).await.map(drop)
+    }
+
     pub(super) async fn delete(&self, key: &str) -> Result<()> {
         self.send(self.bucket.delete_object(Some(&self.credentials), key), Bytes::new()).await.map(drop)
     }
@@ -101,7 +123,7 @@ impl Objects {
         let credentials = Some(&self.credentials);
         let first_part = read_part(&mut content).await?;
         if first_part.len() < PART_BYTES {
-            return self.send(self.bucket.put_object(credentials, key), first_part).await.map(drop);
+            return self.put_whole(key, first_part).await;
         }
         let response = self.send(self.bucket.create_multipart_upload(credentials, key), Bytes::new()).await?;
         let document = read_result(response, "InitiateMultipartUploadResult").await?;
@@ -160,10 +182,14 @@ async fn read_part(content: impl AsyncRead + Unpin) -> Result<Bytes> {
 }
 
 async fn read_document(response: Response<Incoming>) -> Result<String> {
-    let body_future = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect();
-    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body_future).await.context("the response is incomplete")?;
+    Ok(String::from_utf8_lossy(&read_body(response, MAX_DOCUMENT_BYTES, RESPONSE_TIMEOUT).await?).into_owned())
+}
+
+async fn read_body(response: Response<Incoming>, limit: usize, timeout: Duration) -> Result<Bytes> {
+    let body_future = Limited::new(response.into_body(), limit).collect();
+    let body = tokio::time::timeout(timeout, body_future).await.context("the response is incomplete")?;
     let body = body.map_err(|error| anyhow!("the response cannot be read: {error}"))?;
-    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+    Ok(body.to_bytes())
 }
 
 /// Reads a document whose root element should be `root`. S3 reports some errors with status 200.
@@ -194,8 +220,14 @@ fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
     let error =
         in_amazon_namespace(document, "Error").and_then(|xml| instant_xml::from_str::<ErrorDocument>(&xml).ok());
     let reason: Vec<String> = error.into_iter().flat_map(|error| [error.code, error.message]).flatten().collect();
-    anyhow!("the service responded with {status}: {}", reason.join(": ").replace(char::is_control, ""))
+    let message = format!("the service responded with {status}: {}", reason.join(": ").replace(char::is_control, ""));
+    if reason.first().is_some_and(|code| code == "NoSuchKey") { NoSuchKey(message).into() } else { anyhow!(message) }
 }
+
+/// The service's statement that an object does not exist. Status 404 alone may also mean a wrong bucket or endpoint.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NoSuchKey(String);
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::Object;
 use kybern_client::store::{Extract, NamespacedName};
+use kybern_volume_api::volume::ENFORCE_SIZE_PARAMETER;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,6 +93,8 @@ pub(crate) struct StorageClassExtract {
     pub(super) reclaim_policy: SmolStr,
     pub(super) mount_options: Vec<String>,
     pub(super) allow_volume_expansion: bool,
+    /// True if local-path volumes cannot grow beyond their capacity. `None` if the parameter is invalid.
+    pub(super) enforces_size: Option<bool>,
 }
 
 fn storage_size(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
@@ -199,6 +202,11 @@ pub(crate) fn class_extract(object: &Object) -> Extract {
         reclaim_policy: class.reclaim_policy.unwrap_or_default().into(),
         mount_options: class.mount_options.unwrap_or_default(),
         allow_volume_expansion: class.allow_volume_expansion == Some(true),
+        enforces_size: class
+            .parameters
+            .unwrap_or_default()
+            .get(ENFORCE_SIZE_PARAMETER)
+            .map_or(Some(false), |value| value.parse().ok()),
     };
     to_extract(object, object.deserialize::<StorageClass>().map(parse_class))
 }

@@ -2,6 +2,7 @@
 //!
 //! Each node has an annotation with the directory that holds its volumes. The node creates a volume's subdirectory when
 //! a pod first uses the volume ([`super::first_use`]). For the removal of volumes, see [`super::reclaim`].
+//! A volume with a data source is only marked here; `kybern_volume_manager` fills it.
 
 use super::extracts::{ClaimExtract, PROVISIONED_BY, SELECTED_NODE, StorageClassExtract, VolumeExtract};
 use super::first_use::{self, USED_ANNOTATION};
@@ -20,15 +21,14 @@ use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, create, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
+pub(super) use kybern_volume_api::volume::PROVISIONER;
+use kybern_volume_api::volume::{
+    BACKUP_SOURCE, DIRECTORY, ENFORCE_SIZE, ENFORCE_SIZE_PARAMETER, FILL, Fill, HOSTNAME_LABEL, Source, encode,
+};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The name by which a StorageClass selects this provisioner.
-pub(super) const PROVISIONER: &str = "kybern.io/local-path";
-/// Annotation on a node that names the directory that holds its volumes.
-const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// Unbound claims by the name of the node that the scheduler has selected for them.
 const UNBOUND_CLAIMS_BY_NODE: Index = Index::Computed {
     name: "selected-node",
@@ -93,8 +93,11 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let name = format!("pvc-{}", item.object.metadata.uid);
     let volume_exists = context.view.get::<PersistentVolume>("", &name).is_some();
-    // If the data source is neither a claim nor a snapshot, a volume populator provides the volume.
-    let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_claim_or_snapshot(source));
+    // If the data source is not a claim, a backup or a snapshot, a volume populator provides the volume.
+    let has_populator = extract
+        .data_source
+        .as_ref()
+        .is_some_and(|source| !is_claim_or_backup(source) && source.0 != "snapshot.storage.k8s.io");
     if volume_exists
         || has_populator
         || item.object.metadata.deletion_timestamp.is_some()
@@ -103,7 +106,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(Plan::none());
     }
     let mut plan = Plan::none();
-    match find_location(context, extract)? {
+    match find_location(context, extract, class)? {
         Ok(location) => {
             let claim: PersistentVolumeClaim = decode(item)?;
             plan.add_action(create(
@@ -130,9 +133,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Returns true if the data source is another claim or a snapshot.
-fn is_claim_or_snapshot((group, kind): &(SmolStr, SmolStr)) -> bool {
-    matches!((group.as_str(), kind.as_str()), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", _))
+/// Returns true if the data source is another claim or a backup.
+fn is_claim_or_backup((group, kind): &(SmolStr, SmolStr)) -> bool {
+    matches!((group.as_str(), kind.as_str()), ("", "PersistentVolumeClaim") | BACKUP_SOURCE)
 }
 
 /// Raises a volume's capacity to the size that its claim requests. The volume is a directory, so nothing else has to
@@ -175,7 +178,14 @@ struct VolumeLocation {
 }
 
 /// Returns the location of a new volume, or the reason why it cannot be provisioned.
-fn find_location(context: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Result<VolumeLocation, String>, Error> {
+fn find_location(
+    context: &PlanContext<'_>,
+    claim: &ClaimExtract,
+    class: &StorageClassExtract,
+) -> Result<Result<VolumeLocation, String>, Error> {
+    if class.enforces_size.is_none() {
+        return Ok(Err(format!("the parameter {ENFORCE_SIZE_PARAMETER} must be true or false")));
+    }
     if claim.is_block {
         return Ok(Err("volumeMode Block is not supported".into()));
     }
@@ -183,8 +193,8 @@ fn find_location(context: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Resu
     {
         return Ok(Err(format!("access mode {mode} is not supported")));
     }
-    if claim.data_source.is_some() {
-        return Ok(Err("only a CSI driver can create a volume from a snapshot or another claim".into()));
+    if claim.data_source.as_ref().is_some_and(|source| !is_claim_or_backup(source)) {
+        return Ok(Err("only a CSI driver can create a volume from a VolumeSnapshot".into()));
     }
     if claim.selector.is_some() {
         return Ok(Err("claim.spec.selector is not supported".into()));
@@ -199,11 +209,11 @@ fn find_location(context: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Resu
     };
     let lookup = |map: Option<BTreeMap<String, String>>, key: &str| map.and_then(|m| m.get(key).cloned());
     let host_name = lookup(node.metadata.labels, HOSTNAME_LABEL).unwrap_or_else(|| claim.selected_node.to_string());
-    let directory = lookup(node.metadata.annotations, DIRECTORY_ANNOTATION);
+    let directory = lookup(node.metadata.annotations, DIRECTORY);
     let location =
         directory.map(|directory| VolumeLocation { node: claim.selected_node.to_string(), host_name, directory });
     Ok(location.ok_or_else(|| {
-        format!("node {:?} does not support volumes: it has no annotation {DIRECTORY_ANNOTATION}", claim.selected_node)
+        format!("node {:?} does not support volumes: it has no annotation {DIRECTORY}", claim.selected_node)
     }))
 }
 
@@ -223,14 +233,24 @@ fn new_volume(
         }]),
         ..NodeSelectorTerm::default()
     };
-    let annotations = [
+    let fill = spec.data_source_ref.map(|source| Fill {
+        source: if source.kind == BACKUP_SOURCE.1 {
+            Source::NamedBackup(source.name)
+        } else {
+            Source::Claim(source.name)
+        },
+        node: Some(location.node.clone()),
+    });
+    let mut annotations = vec![
         (PROVISIONED_BY, PROVISIONER.to_owned()),
-        (NODE_ANNOTATION, location.node),
+        (NODE_ANNOTATION, if fill.is_some() { String::new() } else { location.node }),
         (USED_ANNOTATION, "false".to_owned()),
     ];
+    annotations.extend(fill.map(|fill| (FILL, encode(&fill))));
+    annotations.extend((class.enforces_size == Some(true)).then(|| (ENFORCE_SIZE, "true".to_owned())));
     PersistentVolume {
         metadata: ObjectMeta {
-            annotations: Some(annotations.map(|(k, v)| (k.to_owned(), v)).into()),
+            annotations: Some(annotations.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
             name: Some(name.clone()),
             ..ObjectMeta::default()
         },

@@ -17,6 +17,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{ObjectRef, OutcomeEvents, Plan, Precondition, delete, reference};
 use kybern_reconcile::view::{PlanContext, decode};
+use kybern_volume_api::volume::{FILL, MOVING};
 use std::collections::BTreeMap;
 
 /// Annotation on a volume that names the node that holds its files.
@@ -64,6 +65,10 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         return Ok(plan);
     }
     let volume: PersistentVolume = decode(item)?;
+    // The volume manager first ends the operation, and names the node that has files.
+    if volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FILL) || all.contains_key(MOVING)) {
+        return Ok(plan);
+    }
     let node_name =
         volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
     let node = context.view.get::<Node>("", &node_name);

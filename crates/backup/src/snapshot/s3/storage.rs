@@ -1,0 +1,50 @@
+//! Stores the files of volume backups in a bucket.
+
+use super::objects::NoSuchKey;
+use super::{Bucket, S3Config};
+use bytes::Bytes;
+use kybern_volume_jobs::Storage;
+use std::io::{Error, ErrorKind, Result};
+use std::ops::Range;
+
+impl S3Config {
+    /// Returns the configuration for a subfolder.
+    pub(crate) fn in_folder(&self, name: &str) -> Self {
+        let folder = format!("{}/{name}", self.folder.trim_matches('/'));
+        Self { folder: folder.trim_matches('/').to_owned(), ..self.clone() }
+    }
+
+    /// Returns the environment variables with which restic finds this folder, except for the credentials.
+    pub(crate) fn restic_variables(&self) -> Vec<(&'static str, String)> {
+        let url = format!("s3:{}/{}/{}", self.endpoint.trim_end_matches('/'), self.bucket, self.folder);
+        let authority = self.certificate_authority.iter().map(|file| ("RESTIC_CACERT", file.display().to_string()));
+        [("RESTIC_REPOSITORY", url), ("AWS_DEFAULT_REGION", self.region.clone())].into_iter().chain(authority).collect()
+    }
+}
+
+#[async_trait::async_trait]
+impl Storage for Bucket {
+    async fn list(&self, dir: &str) -> Result<Vec<(String, u64)>> {
+        let root = self.object_key("");
+        let objects = self.objects.list(&format!("{root}{dir}/")).await.map_err(to_io_error)?;
+        let files = objects.into_iter().filter(|(key, _)| !key.ends_with('/'));
+        Ok(files.filter_map(|(key, size)| Some((key.strip_prefix(&root)?.to_owned(), size))).collect())
+    }
+
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        self.objects.read(&self.object_key(path), range).await.map_err(to_io_error)
+    }
+
+    async fn write(&self, path: &str, content: Bytes) -> Result<()> {
+        self.objects.put_whole(&self.object_key(path), content).await.map_err(to_io_error)
+    }
+
+    async fn remove(&self, path: &str) -> Result<()> {
+        self.objects.delete(&self.object_key(path)).await.map_err(to_io_error)
+    }
+}
+
+fn to_io_error(error: anyhow::Error) -> Error {
+    let kind = if error.is::<NoSuchKey>() { ErrorKind::NotFound } else { ErrorKind::Other };
+    Error::new(kind, format!("S3: {error:#}"))
+}

@@ -1,0 +1,198 @@
+//! The backup target: a directory or a bucket that holds a cluster's snapshots and the backups of its volumes.
+
+use crate::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
+use crate::snapshot::retention::SnapshotOwner;
+use crate::snapshot::s3::{Bucket, S3Config, is_snapshot_name};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use jiff::Timestamp;
+use kybern_volume_jobs::{DirectoryStorage, Storage};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use tokio::task::spawn_blocking;
+
+/// The folder for snapshots of the cluster's objects.
+const SNAPSHOTS: &str = "snapshots";
+
+/// The address of a target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TargetConfig {
+    /// A directory that all servers share.
+    Directory(PathBuf),
+    /// A folder in a bucket.
+    S3(Box<S3Config>),
+}
+
+impl TargetConfig {
+    /// Parses an absolute path, or `s3:` and the path of an S3 configuration file.
+    ///
+    /// # Errors
+    /// Fails if the text has another form, or if the file is invalid.
+    pub fn parse(text: &str) -> Result<Self> {
+        match text.strip_prefix("s3:") {
+            Some(file) if !text.contains("://") => Ok(Self::S3(Box::new(S3Config::read(Path::new(file))?))),
+            None if text.starts_with('/') => Ok(Self::Directory(text.into())),
+            _ => bail!("must be the absolute path of a directory, or s3:FILE with an S3 configuration file"),
+        }
+    }
+}
+
+/// A client for a target. As a [`Storage`], it takes paths from the target's root, and does not check them.
+pub struct Target(Backend);
+
+enum Backend {
+    Directory(PathBuf, DirectoryStorage),
+    S3 { config: Box<S3Config>, files: Box<Bucket>, snapshots: Box<Bucket> },
+}
+
+impl Target {
+    /// Creates a client, which connects on its first request.
+    ///
+    /// # Errors
+    /// Fails if the S3 configuration is invalid.
+    pub fn new(config: TargetConfig) -> Result<Self> {
+        Ok(Self(match config {
+            TargetConfig::Directory(root) => Backend::Directory(root.clone(), DirectoryStorage::new(root)),
+            TargetConfig::S3(config) => Backend::S3 {
+                files: Box::new(Bucket::new(S3Config::clone(&config))?),
+                snapshots: Box::new(Bucket::new(config.in_folder(SNAPSHOTS))?),
+                config,
+            },
+        }))
+    }
+
+    /// Returns the snapshots of objects, newest first.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read.
+    pub async fn list_snapshots(&self) -> Result<Vec<SnapshotEntry>> {
+        match &self.0 {
+            Backend::Directory(root, _) => in_snapshot_dir(root, directory::list).await,
+            Backend::S3 { snapshots, .. } => snapshots.list().await,
+        }
+    }
+
+    /// Downloads a snapshot. This blocks while it reads and writes files.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read, or if the file cannot be written.
+    pub async fn download_snapshot(&self, name: &str, file: &mut UnfinishedSnapshot) -> Result<()> {
+        ensure!(is_snapshot_name(name), "{name:?} is not the name of a snapshot");
+        match &self.0 {
+            Backend::Directory(root, _) => copy_snapshot(&root.join(SNAPSHOTS).join(name), file),
+            Backend::S3 { snapshots, .. } => snapshots.download(name, file).await,
+        }
+    }
+
+    /// Uploads a snapshot under its file name.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or if the target cannot be written.
+    pub async fn upload_snapshot(&self, file: &Path) -> Result<()> {
+        let source = file.to_owned();
+        let copy = move |dir: &Path| {
+            directory::create(dir)?;
+            let mut copy = UnfinishedSnapshot::create(dir, u64::MAX)?;
+            copy_snapshot(&source, &mut copy)?;
+            copy.finish(|_| source.file_name().unwrap_or_default().to_owned()).map(drop)
+        };
+        match &self.0 {
+            Backend::Directory(root, _) => in_snapshot_dir(root, copy).await,
+            Backend::S3 { snapshots, .. } => snapshots.upload(file).await,
+        }
+    }
+
+    /// Deletes all but a server's newest scheduled snapshots, and returns their names.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read or written.
+    pub async fn prune_snapshots(&self, owner: SnapshotOwner, keep: usize, now: Timestamp) -> Result<Vec<String>> {
+        match &self.0 {
+            Backend::Directory(root, _) => {
+                in_snapshot_dir(root, move |dir| directory::prune(dir, Some(&owner), keep, now)).await
+            }
+            Backend::S3 { snapshots, .. } => snapshots.prune(Some(&owner), keep, now).await,
+        }
+    }
+
+    /// Returns the environment variables with which restic finds the repository in `folder`.
+    pub fn restic_variables(&self, folder: &str) -> Vec<(&'static str, String)> {
+        match &self.0 {
+            Backend::Directory(root, _) => vec![("RESTIC_REPOSITORY", root.join(folder).display().to_string())],
+            Backend::S3 { config, .. } => config.in_folder(folder).restic_variables(),
+        }
+    }
+
+    /// Removes a folder with all its files.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read or written.
+    pub async fn remove_folder(&self, folder: &str) -> io::Result<()> {
+        let files = self.list(folder).await?;
+        if let (Backend::Directory(root, _), false) = (&self.0, files.is_empty()) {
+            return tokio::fs::remove_dir_all(root.join(folder)).await;
+        }
+        for (path, _) in files {
+            self.remove(&path).await?;
+        }
+        Ok(())
+    }
+
+    async fn storage(&self) -> io::Result<&dyn Storage> {
+        match &self.0 {
+            Backend::Directory(root, storage) => {
+                check_root(root).await?;
+                Ok(storage)
+            }
+            Backend::S3 { files, .. } => Ok(&**files),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Storage for Target {
+    async fn list(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
+        self.storage().await?.list(dir).await
+    }
+
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        self.storage().await?.read(path, range).await
+    }
+
+    async fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
+        self.storage().await?.write(path, content).await
+    }
+
+    async fn remove(&self, path: &str) -> io::Result<()> {
+        self.storage().await?.remove(path).await
+    }
+}
+
+/// Fails if the target's directory is missing. A file server that is not mounted must neither look empty, nor be
+/// replaced by the server's own disk.
+async fn check_root(root: &Path) -> io::Result<()> {
+    tokio::fs::metadata(root).await.map(drop).map_err(|error| {
+        io::Error::other(format!("cannot use the backup target {}: {error}; mount or create it", root.display()))
+    })
+}
+
+async fn in_snapshot_dir<T: Send + 'static>(
+    root: &Path,
+    action: impl FnOnce(&Path) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    check_root(root).await?;
+    let dir = root.join(SNAPSHOTS);
+    spawn_blocking(move || action(&dir)).await?
+}
+
+fn copy_snapshot(source: &Path, copy: &mut UnfinishedSnapshot) -> Result<()> {
+    let error_context = || format!("cannot read {}", source.display());
+    let (mut file, mut buffer) = (std::fs::File::open(source).with_context(error_context)?, vec![0; 256 << 10]);
+    loop {
+        match file.read(&mut buffer).with_context(error_context)? {
+            0 => return Ok(()),
+            length => copy.write(&buffer[..length])?,
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The state and the messages with which servers, agents and commands manage the data of local-path volumes.
+//!
+//! A user's [`request`] changes the annotations of a PersistentVolume ([`volume`]). The leader acts on them by sending
+//! a [`job`] to a node. Nodes keep no state about jobs: the leader repeats a job until it has recorded the result.
+
+pub mod job;
+pub mod link;
+pub mod remote;
+pub mod request;
+pub mod volume;

@@ -1,0 +1,160 @@
+//! The requests that commands and the console send to any server, as JSON in a POST request to [`PATH`].
+//!
+//! A request only starts an operation. [`Request::List`] shows its progress and its result.
+
+use crate::volume::{Backup, RepositoryId, Volume};
+use jiff::Timestamp;
+use kybern_json::Value;
+use serde::{Deserialize, Serialize};
+
+/// The URL path.
+pub const PATH: &str = "/kybern/v1/volumes";
+
+/// A request, such as `{"list": {"namespace": "shop"}}`. Unless stated otherwise, the response has the affected
+/// [`Response::volumes`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum Request {
+    /// Lists volumes.
+    List(Claims),
+    /// Lists backups, including those of deleted claims, in [`Response::repositories`].
+    Backups(Claims),
+    /// Lists the volumes that can be undeleted, in [`Response::deleted`].
+    Deleted(Claims),
+    /// Starts backups. One has ended once [`Volume::backup_request`] is `None`; it has failed if the status then has a
+    /// `backup_error`. Volumes that cannot be backed up are left out with a warning.
+    BackUp(Claims),
+    /// Saves a snapshot of the cluster's objects in the target, and returns [`Response::snapshot`].
+    Snapshot,
+    /// Creates a claim with a volume that is filled from a backup. Fails if the claim exists, and with 404 if there is
+    /// no such backup.
+    Restore(Restore),
+    /// Starts to move volumes, along with the other volumes of their pods.
+    Move(Move),
+    /// Cancels the moves that have not evicted a pod yet.
+    CancelMove(Claims),
+    /// Recreates the volumes of a lost node from their backups. Fails if the node is Ready. Volumes without a backup
+    /// are left out with a warning. The `last_backup` of each returned volume is the backup that is used.
+    Recover {
+        /// The lost node.
+        node: String,
+        /// The new node. By default, each volume goes where its pod is scheduled.
+        to: Option<String>,
+        /// True to change nothing.
+        dry_run: bool,
+    },
+    /// Brings a deleted claim back with its files. The namespace must exist.
+    Undelete {
+        /// The [`DeletedVolume::name`].
+        volume: String,
+        /// Another name for the claim.
+        to: Option<String>,
+    },
+}
+
+/// A selection of claims.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Claims {
+    /// The namespace. Empty for all.
+    pub namespace: String,
+    /// The claims' names. Empty for all.
+    pub names: Vec<String>,
+}
+
+impl Claims {
+    /// Returns true if a claim is selected.
+    pub fn contains(&self, namespace: &str, claim: &str) -> bool {
+        (self.namespace.is_empty() || self.namespace == namespace)
+            && (self.names.is_empty() || self.names.iter().any(|name| name == claim))
+    }
+}
+
+/// The arguments of [`Request::Restore`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Restore {
+    /// The namespace of the claim that was backed up.
+    pub namespace: String,
+    /// The name of that claim.
+    pub claim: String,
+    /// The beginning of a backup's ID. By default, the newest good backup is used, or else the newest undamaged one.
+    pub backup: Option<String>,
+    /// Another namespace for the new claim.
+    pub to_namespace: Option<String>,
+    /// Another name for the new claim.
+    pub to_claim: Option<String>,
+    /// The node to fill the volume on. By default, the volume waits for its first pod.
+    pub node: Option<String>,
+    /// A claim whose labels, annotations, class, access modes and size replace those in the backup.
+    pub manifest: Option<Value>,
+}
+
+/// The arguments of [`Request::Move`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Move {
+    /// The claims. They must be named, unless `from` is set.
+    pub claims: Claims,
+    /// Limits the selection to the volumes of this node.
+    pub from: Option<String>,
+    /// The new node.
+    pub to: String,
+    /// True to evict pods that no controller replaces.
+    pub force: bool,
+}
+
+/// The response to any request.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Response {
+    /// True if the responding server has a backup target.
+    pub has_target: bool,
+    /// Volumes, sorted by namespace and claim.
+    pub volumes: Vec<Volume>,
+    /// Repositories with their backups.
+    pub repositories: Vec<RepositoryInfo>,
+    /// Deleted volumes, newest first.
+    pub deleted: Vec<DeletedVolume>,
+    /// The name of the saved snapshot.
+    pub snapshot: Option<String>,
+    /// Messages for the user.
+    pub warnings: Vec<String>,
+}
+
+/// The backups of one volume.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RepositoryInfo {
+    /// The volume and its claim.
+    pub id: RepositoryId,
+    /// The UID of the claim's namespace. A later namespace with the same name may belong to another tenant.
+    pub namespace_uid: String,
+    /// The claim's labels, annotations and spec at the last backup.
+    pub manifest: Value,
+    /// The backups, newest first.
+    pub backups: Vec<Backup>,
+    /// The time at which the volume was first found to be deleted.
+    pub orphaned: Option<Timestamp>,
+    /// The time of the last check for damage.
+    pub checked: Option<Timestamp>,
+}
+
+/// A volume that can be undeleted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct DeletedVolume {
+    /// The name of the PersistentVolume.
+    pub name: String,
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub claim: String,
+    /// The node that has the files.
+    pub node: String,
+    /// The size on disk, if it is known.
+    pub bytes: Option<u64>,
+    /// The time of the deletion.
+    pub deleted: Timestamp,
+    /// The latest time at which the files are erased.
+    pub expires: Timestamp,
+}

@@ -1,0 +1,294 @@
+//! The state of a local-path volume. It is kept in annotations of the PersistentVolume, which neither tenants nor nodes
+//! can write.
+
+use crate::job::{Progress, SavedSnapshot, VolumeRef};
+use jiff::Timestamp;
+use kybern_api::meta::quantity::Quantity;
+use kybern_api::tree::text;
+use kybern_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The name by which a StorageClass selects the local-path provisioner.
+pub const PROVISIONER: &str = "kybern.io/local-path";
+/// The StorageClass parameter that enforces the size of new volumes if it is `true`.
+pub const ENFORCE_SIZE_PARAMETER: &str = "enforceSize";
+/// The API group and kind of a `dataSourceRef` that names a backup, as `CLAIM` or `CLAIM@ID`.
+pub const BACKUP_SOURCE: (&str, &str) = ("volumes.kybern.io", "VolumeBackup");
+/// The Node label that a volume's node affinity refers to.
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// Node annotation: the directory that holds the node's volumes.
+pub const DIRECTORY: &str = "kybern.io/local-path";
+/// Claim annotation: `false` turns scheduled backups off.
+pub const BACKUP: &str = "volumes.kybern.io/backup";
+/// Claim annotation: `empty` lets the volume start empty if there is no backup to fill it from.
+pub const IF_NO_BACKUP: &str = "volumes.kybern.io/if-no-backup";
+/// Volume annotation: the provisioner.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Volume annotation: the only node that may mount the volume. It is empty while the files are not in place.
+pub const NODE: &str = "kybern.io/node";
+/// Volume annotation: `false` until the volume has files.
+pub const USED: &str = "local-path.kybern.io/used";
+/// Volume annotation: `true` if the capacity is enforced.
+pub const ENFORCE_SIZE: &str = "volumes.kybern.io/enforce-size";
+/// Volume annotation: a [`Fill`].
+pub const FILL: &str = "volumes.kybern.io/fill";
+/// Volume annotation: a [`Moving`].
+pub const MOVING: &str = "volumes.kybern.io/moving";
+/// Volume annotation: a [`VolumeStatus`].
+pub const STATUS: &str = "volumes.kybern.io/status";
+/// Volume annotation: a unique value that requests a backup. The leader removes it afterwards.
+pub const BACKUP_REQUEST: &str = "volumes.kybern.io/backup-request";
+
+/// A local-path volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Volume {
+    /// The name of the PersistentVolume.
+    pub name: String,
+    /// The time of its creation.
+    pub created: Timestamp,
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub claim: String,
+    /// The claim's UID. Empty until the claim is bound.
+    pub claim_uid: String,
+    /// The node that has the files. Empty during a fill, and during the last pass of a move.
+    pub node: String,
+    /// The directory on the node.
+    pub path: String,
+    /// The capacity.
+    pub requested_bytes: u64,
+    /// True if the capacity is enforced.
+    pub is_size_enforced: bool,
+    /// False until the volume has files.
+    pub is_used: bool,
+    /// The pending request for a backup.
+    pub backup_request: Option<String>,
+    /// The pending fill.
+    pub fill: Option<Fill>,
+    /// The pending move.
+    pub moving: Option<Moving>,
+    /// The leader's observations.
+    pub status: VolumeStatus,
+}
+
+impl Volume {
+    /// Reads a PersistentVolume. Returns `None` if it has another provisioner.
+    pub fn from_object(object: &Value) -> Option<Self> {
+        if annotation(object, PROVISIONED_BY) != Some(PROVISIONER) {
+            return None;
+        }
+        let capacity = text(object, "spec.capacity.storage").parse::<Quantity>().ok();
+        Some(Self {
+            name: text(object, "metadata.name").into(),
+            created: text(object, "metadata.creationTimestamp").parse().unwrap_or_default(),
+            namespace: text(object, "spec.claimRef.namespace").into(),
+            claim: text(object, "spec.claimRef.name").into(),
+            claim_uid: text(object, "spec.claimRef.uid").into(),
+            node: annotation(object, NODE).unwrap_or_default().into(),
+            path: text(object, "spec.local.path").into(),
+            requested_bytes: capacity.and_then(|size| u64::try_from(size.value()).ok()).unwrap_or_default(),
+            is_size_enforced: annotation(object, ENFORCE_SIZE) == Some("true"),
+            is_used: annotation(object, USED) != Some("false"),
+            backup_request: annotation(object, BACKUP_REQUEST).map(str::to_owned),
+            fill: decode(object, FILL),
+            moving: decode(object, MOVING),
+            status: decode(object, STATUS).unwrap_or_default(),
+        })
+    }
+
+    /// Writes the fields that change during a volume's life to the annotations of its PersistentVolume.
+    pub fn write_to(&self, object: &mut Value) {
+        let status = Some(&self.status).filter(|status| **status != VolumeStatus::default());
+        let has_use_record = annotation(object, USED).is_some() || !self.is_used;
+        let values = [
+            (NODE, Some(self.node.clone())),
+            (USED, has_use_record.then(|| self.is_used.to_string())),
+            (BACKUP_REQUEST, self.backup_request.clone()),
+            (FILL, self.fill.as_ref().map(encode)),
+            (MOVING, self.moving.as_ref().map(encode)),
+            (STATUS, status.map(encode)),
+        ];
+        let annotations = &mut object["metadata"]["annotations"];
+        for (key, value) in values {
+            match value {
+                Some(value) => annotations[key] = value.into(),
+                None => drop(kybern_api::tree::remove(annotations, key)),
+            }
+        }
+    }
+
+    /// Returns the description of the volume for a node.
+    pub fn to_ref(&self) -> VolumeRef {
+        VolumeRef {
+            name: self.name.clone(),
+            namespace: self.namespace.clone(),
+            claim: self.claim.clone(),
+            size_limit: self.is_size_enforced.then_some(self.requested_bytes),
+        }
+    }
+
+    /// Returns the repository for the volume's backups.
+    pub fn repository(&self) -> RepositoryId {
+        RepositoryId { namespace: self.namespace.clone(), claim: self.claim.clone(), volume: self.name.clone() }
+    }
+
+    /// Returns the node with the current files, even while a move keeps pods from mounting them.
+    pub fn data_node(&self) -> &str {
+        self.moving.as_ref().filter(|_| self.node.is_empty()).map_or(&self.node, |moving| &moving.from)
+    }
+}
+
+/// The leader's observations of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct VolumeStatus {
+    /// The size on disk. Changes of less than 5 % are not recorded.
+    pub used_bytes: Option<u64>,
+    /// The newest backup.
+    pub last_backup: Option<Backup>,
+    /// The time of the newest good backup.
+    pub last_good_backup: Option<Timestamp>,
+    /// The time of the next scheduled backup, which stays in the past while backups fail. `None` if there is no target
+    /// or no schedule, or if the claim has opted out.
+    pub backup_due: Option<Timestamp>,
+    /// The reason why the last attempt at a backup failed.
+    pub backup_error: Option<String>,
+    /// The reason why the last attempt at the pending fill failed. The leader keeps trying.
+    pub fill_error: Option<String>,
+    /// The reason why the last move was given up.
+    pub move_error: Option<String>,
+    /// The progress of the running operation.
+    pub progress: Option<Progress>,
+}
+
+/// A backup of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Backup {
+    /// The time at which it began, by the leader's clock.
+    pub time: Timestamp,
+    /// The node's report.
+    pub snapshot: SavedSnapshot,
+    /// True if a check has found that some of its data is lost.
+    pub is_damaged: bool,
+}
+
+impl Backup {
+    /// Returns true if the backup is consistent, complete and undamaged.
+    pub fn is_good(&self) -> bool {
+        self.snapshot.inconsistent.is_none() && self.snapshot.skipped == 0 && !self.is_damaged
+    }
+}
+
+/// The name of a restic repository. A volume that is bound to another claim gets a new one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryId {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub claim: String,
+    /// The name of the PersistentVolume.
+    pub volume: String,
+}
+
+/// An order to put files into a volume before a pod may use it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fill {
+    /// The origin of the files.
+    pub source: Source,
+    /// The node that gets them. `None` until a pod with the claim is scheduled.
+    pub node: Option<String>,
+}
+
+/// The origin of a volume's files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Source {
+    /// The claim with this name in the volume's namespace.
+    Claim(String),
+    /// A backup from the volume's namespace, as `CLAIM` or `CLAIM@ID`.
+    NamedBackup(String),
+    /// A backup that an administrator has chosen.
+    Backup {
+        /// The repository, which may belong to another namespace.
+        repository: RepositoryId,
+        /// The full ID.
+        id: String,
+    },
+    /// The volume's own newest backup, unless the node with this name still has the files.
+    LostNode(String),
+    /// The trash of the node.
+    Trash,
+}
+
+/// An order to move a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moving {
+    /// The old node.
+    pub from: String,
+    /// The new node.
+    pub to: String,
+    /// The names of all volumes that move together, sorted.
+    pub group: Vec<String>,
+    /// True if pods without a controller may be evicted.
+    pub force: bool,
+    /// The current phase.
+    pub phase: MovePhase,
+}
+
+/// A phase of a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum MovePhase {
+    /// Files are copied while the pods run.
+    Copying,
+    /// No new pod may mount the volume. The pods are evicted, and the last changes are copied.
+    Switching,
+    /// The new node has the volume, and the old node's copy is discarded.
+    Finishing,
+    /// The old node keeps the volume, and the new node's copy is discarded.
+    Aborting,
+}
+
+/// Changes a PersistentVolume so that it is filled from its newest backup, on the node of its next pod. Returns false,
+/// and changes nothing, if it is not a local-path volume.
+pub fn mark_lost(object: &mut Value) -> bool {
+    let Some(mut volume) = Volume::from_object(object) else { return false };
+    let source = match volume.fill.take() {
+        Some(Fill { source: Source::Trash, node }) => Source::LostNode(node.unwrap_or_default()),
+        Some(fill) => fill.source,
+        None => Source::LostNode(volume.data_node().into()),
+    };
+    let status = VolumeStatus { progress: None, backup_due: None, ..volume.status.clone() };
+    let fill = Some(Fill { source, node: None });
+    Volume { node: String::new(), fill, moving: None, backup_request: None, status, ..volume }.write_to(object);
+    object["spec"]["nodeAffinity"] = node_affinity(None);
+    true
+}
+
+/// Returns the node affinity for the node with this host name, or for any node.
+pub fn node_affinity(host_name: Option<&str>) -> Value {
+    let expression = match host_name {
+        Some(name) => json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [name]}),
+        None => json!({"key": HOSTNAME_LABEL, "operator": "Exists"}),
+    };
+    json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}})
+}
+
+/// Returns an annotation of any object.
+pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
+}
+
+/// Returns the JSON text of one of this crate's types, which can all be serialized.
+pub fn encode<T: Serialize>(value: &T) -> String {
+    kybern_json::to_string(value).unwrap_or_default()
+}
+
+fn decode<T: DeserializeOwned>(object: &Value, key: &str) -> Option<T> {
+    kybern_json::from_str(annotation(object, key)?).ok()
+}
