@@ -33,6 +33,10 @@ nft 'table ip count {
 }'
 create labout --servers 1 --nodes 1 --isolated
 "$KYBERN" image import --name labout "$(deploy/web-image.sh)"
+# An imported image may exist nowhere else, so only --all prunes it.
+prints 'removed 0 images' "$KYBERN" image prune --name labout
+prints 'removed 1 images' "$KYBERN" image prune --name labout --all
+"$KYBERN" image import --name labout "$(deploy/web-image.sh)"
 run_pod web kybern.local/web:1
 kubectl run pull --image registry.test/web:1
 prints 'no answer' kubectl exec web -- sh -c 'timeout 1 wget -qO- web.test || timeout 1 wget -qO- 203.0.113.1 ||

@@ -27,6 +27,16 @@ fn history_shows_changed_fields_managers_and_users() {
     assert!(newest_first.is_sorted(), "{changes}");
     assert!(history(&["--revision", &first_revision]).contains("color: red"));
 
+    // A restored copy would be collected if its old owner is gone.
+    ns.run(&["create", "configmap", "owner"]);
+    let uid = ns.jsonpath(&["configmap", "owner"], "{.metadata.uid}").expect("its UID");
+    let owner =
+        format!("metadata: {{ownerReferences: [{{apiVersion: v1, kind: ConfigMap, name: owner, uid: {uid}}}]}}");
+    ns.run(&["patch", "configmap", "settings", "--patch", &owner]);
+    let owned = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
+    assert!(!history(&["--revision", &owned]).contains(&uid));
+    assert!(history(&["--revision", &owned, "--exact"]).contains(&uid));
+
     // Each request is in the audit log of the server that handled it.
     let log = |server: &str| format!("/var/lib/kybern/dev/{cluster}/{server}/server/audit/audit.log");
     let logs = ["server-1", "server-2", "server-3"].map(log);
