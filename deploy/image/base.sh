@@ -15,7 +15,7 @@ say "installing the programs that an agent runs"
 in_tree sh -ec '
   apt-get update -qq
   apt-get upgrade -y -qq
-  apt-get install -y -qq --no-install-recommends ca-certificates containerd iproute2 kmod libstdc++6 mount nftables runc tini
+  apt-get install -y -qq --no-install-recommends ca-certificates containerd e2fsprogs iproute2 kmod libstdc++6 mount nftables runc tini
 ' >"$tree.log" 2>&1 || { tail -n 5 "$tree.log"; rm -f "$tree.log"; die "the packages cannot be installed"; }
 rm -f "$tree.log"
 

@@ -23,7 +23,16 @@ pub(super) fn resolve(args: &AgentArgs) -> Result<KubeletSettings> {
         "--max-container-restart-period {max_restart_backoff:#}: must be from 1s to 5m"
     );
     let (log_limits, image_ages, shutdown) = (log_limits(args)?, image_ages(args)?, shutdown_periods(args)?);
-    Ok(KubeletSettings { limited_swap, max_restart_backoff, log_limits, image_ages, shutdown })
+    let deleted_volume_retention = duration_flag("deleted-volume-retention", &args.deleted_volume_retention)?
+        .unwrap_or(defaults::DELETED_VOLUME_RETENTION);
+    Ok(KubeletSettings {
+        limited_swap,
+        max_restart_backoff,
+        log_limits,
+        image_ages,
+        shutdown,
+        deleted_volume_retention,
+    })
 }
 
 fn parse_duration(text: &str) -> Option<SignedDuration> {
@@ -118,6 +127,7 @@ mod tests {
             "image-minimum-gc-age: -1s",
             "image-maximum-gc-age: 2m",
             "image-maximum-gc-age: 7",
+            "deleted-volume-retention: -1h",
             "shutdown-grace-period-critical-pods: 31s",
             "shutdown-grace-period-by-pod-priority: 0=1s,0=2s",
             "shutdown-grace-period-by-pod-priority: high=1s",

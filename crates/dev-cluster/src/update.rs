@@ -17,7 +17,7 @@ pub fn update(settings: DevSettings, force: bool) -> Result<()> {
     let mut new = settings::apply(&settings, &old)?;
     settings::check_immutable(&old, &new)?;
     lifecycle::preflight(&new)?;
-    let has_volumes = |node: &&Host| old.node_paths(node).local_volumes().read_dir().is_ok_and(|dir| dir.count() > 0);
+    let has_volumes = |node: &&Host| !old.node_paths(node).storage().volumes().is_empty();
     if let Some(node) = removed_nodes(&old, &new).find(has_volumes).filter(|_| !force) {
         bail!("cannot remove {}: it has persistent volumes; delete their claims first, or add --force", node.name);
     }

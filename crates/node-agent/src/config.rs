@@ -10,6 +10,7 @@ use kybern_api::zpages::SharedFlags;
 use kybern_node_images::pull_records::VerificationPolicy;
 use kybern_node_network::cni;
 use kybern_node_settings::kubelet::KubeletSettings;
+use kybern_node_volumes::StorageDir;
 pub use kybern_settings::node_defaults::KUBELET_DIR;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -336,6 +337,10 @@ impl Paths {
     /// nothing else.
     pub fn local_volumes(&self) -> PathBuf {
         self.data_dir.join("storage")
+    }
+    /// The volumes in [`Self::local_volumes`], and their trash.
+    pub fn storage(&self) -> StorageDir {
+        StorageDir::new(self.local_volumes(), self.pods())
     }
     /// The records of the volumes that CSI drivers have mounted.
     pub fn csi_volumes(&self) -> PathBuf {

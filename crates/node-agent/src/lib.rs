@@ -20,7 +20,6 @@ pub mod devices;
 pub mod events;
 mod ingress;
 mod kubelet_api;
-mod mounts;
 pub mod node;
 pub mod peer_mirror;
 pub mod plugins;
@@ -35,4 +34,5 @@ pub mod volumes;
 mod wall_clock;
 
 pub use kybern_node_runtime::error;
+use kybern_node_volumes::mounts;
 pub use kybern_settings::node_defaults as defaults;

@@ -224,7 +224,10 @@ impl ObjectLookup for ReferenceManager {
             return Ok(restored);
         }
         let volume = self.fetch_bound_volume(pod, claim).await?;
-        self.volumes.lock().insert(key, volume.clone());
+        // A local volume that is being filled or moved is read again until it has arrived.
+        if crate::volumes::local::other_node(&volume, pod).is_none() {
+            self.volumes.lock().insert(key, volume.clone());
+        }
         Ok(volume)
     }
     fn watched_claim(&self, pod: &Pod, name: &str, notify: &Arc<Notify>) -> Option<PersistentVolumeClaim> {

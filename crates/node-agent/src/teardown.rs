@@ -33,6 +33,8 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     let runtime_pids = [running_pids(&paths.daemons()).await, runtime_processes(paths)].concat();
     // containerd and the shims are killed first, because they could start other processes.
     kill_all(&runtime_pids);
+    // On cgroup v1, a frozen process does not even die.
+    cgroup_trees.iter().for_each(Cgroups::thaw_pods);
     kill_and_wait(runtime_pids, || cgroup_trees.iter().flat_map(Cgroups::processes).collect()).await;
     for tree in &cgroup_trees {
         tree.stop_slices().await;

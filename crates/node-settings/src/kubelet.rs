@@ -23,6 +23,8 @@ pub struct KubeletSettings {
     pub image_ages: ImageAges,
     /// The time that pods get when the machine shuts down.
     pub shutdown: ShutdownPeriods,
+    /// The time for which the files of a deleted local-path volume are kept. The kubelet has no such setting.
+    pub deleted_volume_retention: SignedDuration,
 }
 
 impl Default for KubeletSettings {
@@ -33,6 +35,7 @@ impl Default for KubeletSettings {
             log_limits: LogLimits::default(),
             image_ages: ImageAges::default(),
             shutdown: ShutdownPeriods::default(),
+            deleted_volume_retention: defaults::DELETED_VOLUME_RETENTION,
         }
     }
 }

@@ -198,6 +198,13 @@ pub struct AgentArgs {
     /// Thresholds at which pods are evicted, such as memory.available<100Mi,nodefs.available<10%
     #[arg(long, value_delimiter = ',')]
     pub eviction_hard: Vec<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Time for which the files of a deleted local-path volume are kept, unless the disk needs the space; 0s erases \
+         them at once",
+        format!("{:#}", defaults::DELETED_VOLUME_RETENTION)
+    ))]
+    pub deleted_volume_retention: Option<String>,
     #[arg(long)]
     #[arg(help = defaults::help(
         "Disk usage in percent above which unused images are removed; 100 turns this off",

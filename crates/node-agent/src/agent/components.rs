@@ -144,7 +144,7 @@ impl Agent {
         let (container_events, container_event_receiver) = mpsc::channel(EVENT_QUEUE_SIZE);
         let runtime_events = RuntimeEvents { container_events, images_changed: Arc::default() };
         let node_object = self.publish_node(&components, &node, &runtime_events, tasks);
-        self.watch_node(&node, &node_object, tasks);
+        self.watch_node(&components, &node, &node_object, tasks);
         components.csi.report_to_api(&node_object.nodes);
         self.start_plugin_manager(&components, plugin_handlers, node.managers.commands.clone(), tasks);
         self.serve_dns(&node.informers, network.dns_addresses(), node.capacity.memory, tasks);
@@ -276,6 +276,9 @@ impl Agent {
             pressures,
         };
         tasks.spawn("housekeeping", housekeeper, Housekeeper::run);
+        tasks.spawn("volume-upkeep", components.local_volumes.clone(), |volumes, cancel| async move {
+            cancel.run_until_cancelled(volumes.run()).await;
+        });
         channels
     }
 
@@ -313,17 +316,16 @@ impl Agent {
                 register_node_and_report_status(status_updater, lease_args, uid_sender, cancel)
             },
         );
-        let events = EventRecorder::start(node.writer.clone(), &self.config.name, self.clock.clone(), self.ids.clone());
-        NodeObject { uid, nodes, events }
+        NodeObject { uid, nodes, events: components.events.clone() }
     }
 
     /// Starts two tasks that watch the Node object. One removes the local volumes that the object lists for removal,
     /// and the other records node events.
-    fn watch_node(&self, node: &NodeState, node_object: &NodeObject, tasks: &AgentTasks) {
+    fn watch_node(&self, components: &Components, node: &NodeState, node_object: &NodeObject, tasks: &AgentTasks) {
         let (nodes, name) = (&node_object.nodes, self.config.name.clone());
-        let state = (nodes.clone(), node.writer.clone(), self.config.paths(), name.clone());
-        tasks.spawn("local-volumes", state, |(nodes, writer, paths, name), cancel| async move {
-            cancel.run_until_cancelled(local::reclaim_volumes(nodes, writer, paths, name)).await;
+        let state = (nodes.clone(), node.writer.clone(), components.local_volumes.clone(), name.clone());
+        tasks.spawn("local-volumes", state, |(nodes, writer, volumes, name), cancel| async move {
+            cancel.run_until_cancelled(local::reclaim_volumes(nodes, writer, volumes, name)).await;
         });
         let state = (nodes.clone(), name.clone(), node_object.events.clone());
         tasks.spawn("node-events", state, |(nodes, name, recorder), cancel| async move {

@@ -7,9 +7,10 @@ mod tasks;
 mod trimming_transport;
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, ConnectFn, tls_connect};
-use crate::cgroup::CgroupDriver;
+use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::events::EventRecorder;
 use crate::kubelet_api::KubeletApi;
 use crate::node::certificate::{self, CertificateStore, Credential};
 use crate::node::probe_metrics::ProbeMetrics;
@@ -27,6 +28,7 @@ use crate::runtime::engine::ContainerEngine;
 use crate::stream::{HostHandler, ReverseStreams, StreamHandlers};
 use crate::volumes::csi::CsiVolumes;
 use crate::volumes::kubelet_dir;
+use crate::volumes::local_data::AgentPods;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::net::ClusterCidrs;
 use kybern_client::informer::Informer;
@@ -39,6 +41,7 @@ use kybern_node_images::rewrite::Rewriter;
 use kybern_node_network::cni::Backend;
 use kybern_node_network::kernel;
 use kybern_node_network::netcheck::{NetCheck, NetCheckConfig};
+use kybern_node_volumes::LocalVolumes;
 use kybern_supervise as supervise;
 use kybern_wire::cri::VersionResponse;
 use std::path::PathBuf;
@@ -166,8 +169,15 @@ impl Agent {
             tasks.spawn_once("image-rewriter", rewriter.run(tasks.cancel.clone()));
         }
         self.start_certificate_tasks(credential, &api, &node_tls, &tasks);
+        let node_pods = self.pod_informer(&api, &tasks.cancel);
+        let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
+        let events = EventRecorder::start(writer, &self.config.name, self.clock.clone(), self.ids.clone());
+        let cgroups = Cgroups::new(&self.config.cgroup_root).with_driver(cgroup_driver);
+        let pods = AgentPods { pods: node_pods.clone(), cgroups, events: events.clone() };
         let components = Components {
-            node_pods: self.pod_informer(&api, &tasks.cancel),
+            local_volumes: pods.into_volumes(&self.config, engine.runtime(), self.clock.clone()),
+            node_pods,
+            events,
             stats: Arc::new(self.stats_provider(engine.runtime()).with_cgroup_driver(cgroup_driver)),
             csi: self.csi_volumes(&api, &tasks.cancel),
             net_check: self.net_check(&api),
@@ -193,9 +203,12 @@ impl Agent {
         tasks.wait().await.and(outcome)
     }
 
-    /// Creates the node's directories, and configures the kernel for the pod network.
+    /// Thaws any frozen pods, creates the node's directories, and configures the kernel for the pod network.
     fn prepare_machine(&self) -> Result<()> {
         let paths = self.config.paths();
+        for driver in [CgroupDriver::Cgroupfs, CgroupDriver::Systemd] {
+            Cgroups::new(&self.config.cgroup_root).with_driver(driver).thaw_pods();
+        }
         for dir in [paths.data_dir(), paths.state_dir(), self.config.image_archive_dir.as_path()] {
             std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
         }
@@ -317,6 +330,7 @@ impl Agent {
             clock: self.clock.clone(),
             stats: components.stats.clone(),
             volumes: components.csi.clone(),
+            local_volumes: components.local_volumes.clone(),
             content_store: engine.content_store().filter(|_| self.config.share_images),
             net_check: components.net_check.clone(),
             ingress_metrics: self.ingress_metrics.clone(),
@@ -406,6 +420,10 @@ struct Components {
     stats: Arc<StatsProvider>,
     /// The node's CSI volumes.
     csi: Arc<CsiVolumes>,
+    /// The node's local-path volumes.
+    local_volumes: Arc<LocalVolumes>,
+    /// Records events.
+    events: EventRecorder,
     /// The registry mirror through which containerd gets content from other nodes.
     mirror: Option<PeerMirror>,
     /// The informer for the node's pods.

@@ -2,14 +2,15 @@
 //! and v2. The runtime manages the container cgroups below each pod's cgroup. If systemd manages cgroups, the tree
 //! consists of slices: `kybern.slice/kybern-n1.slice/kybern-n1-kubepods.slice`.
 
+mod freezer;
 mod systemd;
 
-use kybern_node_model::cgroup::{MAX_SHARES, MIN_SHARES};
 use crate::error::{Error, Result};
 use crate::{dbus, defaults};
 pub use kybern_node_model::cgroup::{
     CPU_PERIOD, Limits, MemoryControl, QosClass, SwapControl, cpu_quota, cpu_shares, cpu_weight,
 };
+use kybern_node_model::cgroup::{MAX_SHARES, MIN_SHARES};
 pub use kybern_node_runtime::CgroupDriver;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -2,7 +2,6 @@
 
 use super::allocatable::NodeAllocatable;
 use super::capacity::{FsStats, PidStats};
-use super::disk_usage::{VOLUME_DIRS, directory_usage};
 use super::pressure::{
     self, EvictionCandidate, Pressure, PressureHistory, Shortage, Signal, SignalObservation, Thresholds,
 };
@@ -24,6 +23,7 @@ use kybern_node_images::archive_dir;
 use kybern_node_images::gc::{self, ImageUsageTimes};
 use kybern_node_images::pull_records::PullRecords;
 use kybern_node_settings::kubelet::KubeletSettings;
+use kybern_node_volumes::disk_usage::{VOLUME_DIRS, directory_usage};
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -113,10 +113,13 @@ impl Housekeeper {
         let under_pressure = false;
         log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
         let mut shortages = self.find_shortages();
-        if shortages.iter().any(|s| s.signal.pressure() == Pressure::Disk) {
+        if lacks_disk(&shortages) {
             log_failure("remove the containers of ended pods", self.remove_ended_pods().await);
             let under_pressure = true;
             log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
+            shortages = self.find_shortages();
+        }
+        while lacks_disk(&shortages) && self.erase_deleted_volumes().await {
             shortages = self.find_shortages();
         }
         state.pressure_history.record(&shortages, now);
@@ -216,6 +219,23 @@ impl Housekeeper {
         Ok(())
     }
 
+    /// Erases deleted volumes while the disk is short of space or inodes. Returns false if that cannot help.
+    async fn erase_deleted_volumes(&self) -> bool {
+        let (housekeeper, storage) = (self.clone(), self.paths.storage());
+        let erase = move || {
+            let is_short = || lacks_disk(&housekeeper.find_shortages());
+            // Another task may have been erasing.
+            storage.shares_disk_with(housekeeper.paths.data_dir())
+                && (storage.erase_trash(|_| is_short()) || !is_short())
+        };
+        let has_helped = tokio::task::spawn_blocking(erase).await.unwrap_or_default();
+        if has_helped {
+            // Some file systems free the space in the background.
+            tokio::time::sleep(CLEANUP_DELAY).await;
+        }
+        has_helped
+    }
+
     fn active_pods(&self) -> Vec<Pod> {
         let items = self.pods.list();
         let pods = items.iter().filter_map(|i| i.object.deserialize::<Pod>().ok());
@@ -278,6 +298,10 @@ impl Housekeeper {
         }
         Ok(())
     }
+}
+
+fn lacks_disk(shortages: &[Shortage]) -> bool {
+    shortages.iter().any(|s| s.signal.pressure() == Pressure::Disk)
 }
 
 fn log_failure(action: &str, result: Result<()>) {
@@ -572,6 +596,17 @@ mod tests {
         let housekeeper = housekeeper(&dir, "memory.available<1Pi");
         housekeeper.run_once(&mut HousekeepingState::default()).await;
         assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_disk_pressure_erases_deleted_volumes() {
+        for (threshold, is_kept) in [("memory.available<1Pi", true), ("nodefs.available<1Pi", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let [deleted, live] = ["storage/.trash/a_deleted_0", "storage/b"].map(|path| dir.path().join(path));
+            [&deleted, &live].into_iter().try_for_each(std::fs::create_dir_all).unwrap();
+            housekeeper(&dir, threshold).run_once(&mut HousekeepingState::default()).await;
+            assert_eq!((deleted.exists(), live.exists()), (is_kept, true), "{threshold}");
+        }
     }
 
     #[tokio::test]

@@ -4,7 +4,6 @@ pub mod allocatable;
 pub mod capacity;
 pub mod certificate;
 mod cgroup_stats;
-mod disk_usage;
 pub mod events;
 pub mod exposition;
 pub mod health_metrics;

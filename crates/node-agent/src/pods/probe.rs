@@ -10,6 +10,7 @@ use crate::events::{EventRecorder, InvolvedObject};
 use crate::node::probe_metrics::ProbeMetrics;
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
+use kybern_node_volumes::freeze_lock;
 use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -116,6 +117,7 @@ impl ProbeWorker {
     async fn run_post_start(&self) -> bool {
         let lifecycle = self.target.container.lifecycle.as_ref();
         let Some(hook) = lifecycle.and_then(|l| l.post_start.as_ref()) else { return true };
+        freeze_lock::wait_for_thaw(&self.involved_object.uid).await;
         let Err(error) = lifecycle::run_hook(&*self.runtime, &self.target, hook, Duration::MAX).await else {
             return true;
         };
@@ -153,6 +155,7 @@ impl ProbeWorker {
 
     /// Runs a probe once.
     async fn run_probe(&self, probe_type: &str, probe: &Probe) -> Result<(), HandlerError> {
+        let _thawed = freeze_lock::keep_thawed(&self.involved_object.uid).await;
         let timeout = positive_seconds_or(probe.timeout_seconds, 1);
         if let Some(action) = &probe.exec {
             let action = expand_command(action, &self.target.container);
@@ -301,6 +304,22 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(!flags.lock().ready.contains("c1"));
         task.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frozen_pod_is_not_probed() {
+        let fake = Arc::new(FakeRuntime::default());
+        fake.state.lock().exec_exit_code = 1;
+        let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
+        let (mut worker, flags, _) = probe_worker(&fake, json!({"name": "a", "livenessProbe": probe}));
+        worker.involved_object.uid = "frozen".into();
+        let frozen = freeze_lock::lock_for_freeze("frozen").await;
+        let task = tokio::spawn(worker.run());
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(flags.lock().unhealthy.is_empty());
+        drop(frozen);
+        task.await.unwrap();
+        assert!(flags.lock().unhealthy.contains_key("c1"));
     }
 
     #[tokio::test]

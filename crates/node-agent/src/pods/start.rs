@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{self as core, Pod};
 use kybern_api::meta::quantity::Quantity;
 use kybern_node_images::credentials::Keyring;
 use kybern_node_images::pull::{ImageReadiness, PullPolicy, PullRequest, PulledImage};
+use kybern_node_volumes::freeze_lock;
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -233,6 +234,7 @@ impl ContainerStart<'_> {
             .apply(&mut container_config);
         let Some(sandbox) = &self.observed.sandbox else { return Err(self.waiting_error("", String::new())) };
         worker.acquire_start_permit().await;
+        let _thawed = freeze_lock::keep_thawed(&worker.involved_object.uid).await;
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }

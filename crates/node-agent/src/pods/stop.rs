@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{LifecycleHandler, Pod};
+use kybern_node_volumes::freeze_lock;
 use kybern_supervise::catch_panic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -79,6 +80,7 @@ struct StopTask {
 
 impl StopTask {
     async fn run(self) -> Result<()> {
+        freeze_lock::wait_for_thaw(&self.event_object.uid).await;
         let (start, grace_period) = (tokio::time::Instant::now(), self.grace_period);
         if let Some((hook, target)) = &self.hook
             && let Err(error) =

@@ -12,6 +12,7 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
+use kybern_node_volumes::freeze_lock;
 use kybern_stream::negotiate::{Framing, REMOTE_COMMAND_V4, check_spdy_response, spdy_request};
 use kybern_stream::relay;
 use kybern_stream::session::{Session, StreamOptions};
@@ -31,6 +32,7 @@ const EXIT_REPORT_DELAY: Duration = Duration::from_millis(300);
 /// Runs a command in a container.
 pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending_channel: PendingChannel) {
     let options = stream_options(&exec);
+    freeze_lock::wait_for_thaw(&exec.uid).await;
     let url = async {
         let request = cri::ExecRequest {
             container_id: find_running_container(handlers, &exec).await?.id,

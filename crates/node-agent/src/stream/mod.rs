@@ -32,14 +32,17 @@ use crate::pods::lookup::ContainerLookup;
 use crate::pods::pod_list::encode_pod_list;
 use crate::runtime::Runtime;
 use crate::volumes::csi::CsiVolumes;
+use crate::volumes::local_data::local_usage;
 use bytes::Bytes;
 use kybern_api::environment::Clock;
 use kybern_api::error::{Reason, Status};
 use kybern_api::zpages::{SharedFlags, ZPages};
 use kybern_node_images::content_store::ContentStore;
 use kybern_node_network::netcheck::{self, NetCheck};
+use kybern_node_volumes::LocalVolumes;
 use kybern_stream::mux::Channel;
 use kybern_supervise as supervise;
+use kybern_volume_api::{job, link};
 use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{FromNode, Http, Opened, from_node};
 use session::run_reverse_stream;
@@ -90,6 +93,8 @@ pub struct StreamHandlers {
     pub stats: Arc<StatsProvider>,
     /// The node's CSI volumes, whose usage is reported in metrics and stats.
     pub volumes: Arc<CsiVolumes>,
+    /// The node's local-path volumes.
+    pub local_volumes: Arc<LocalVolumes>,
     /// The image content store. None if this node does not share images.
     pub content_store: Option<ContentStore>,
     /// Checks the pod network's connectivity.
@@ -195,7 +200,8 @@ async fn stats_summary(handlers: &StreamHandlers, query: &str) -> crate::error::
         return handlers.stats.cpu_and_memory_summary().await;
     }
     let mut summary = handlers.stats.full_summary(handlers.containers.pods()).await?;
-    handlers.volumes.add_to_summary(&mut summary).await;
+    let local_usage = local_usage(&handlers.local_volumes, handlers.containers.pods()).await;
+    handlers.volumes.add_to_summary(&mut summary, &local_usage).await;
     Ok(summary)
 }
 
@@ -230,10 +236,11 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         "/metrics" => match handlers.ingress_metrics.text().await {
             Ok(ingress_metrics) => {
                 let agent_metrics = handlers.stats.kubelet_metrics().await;
+                let local_usage = local_usage(&handlers.local_volumes, handlers.containers.pods()).await;
                 let ingress_metrics = kybern_metrics::from_openmetrics(&ingress_metrics);
                 (
                     kybern_metrics::CONTENT_TYPE,
-                    (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into(),
+                    (agent_metrics + &handlers.volumes.metrics(&local_usage).await + &ingress_metrics).into(),
                 )
             }
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
@@ -273,6 +280,16 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
                 Err((code, text)) => return send_body(pending_channel.accept(code, "text/plain"), text.into()).await,
             }
         }
+        job::PATH => match kybern_json::from_slice::<job::Job>(&request.body) {
+            Ok(job) => {
+                let (channel, volumes) = (pending_channel.accept(200, ""), handlers.local_volumes.clone());
+                return link::serve(channel, move |session| volumes.run_job(job, session)).await;
+            }
+            // The parser's error might quote a password.
+            Err(_) => {
+                return pending_channel.reject(&Status::bad_request("the node does not know the job; upgrade it"));
+            }
+        },
         HOST_PATH => match handle_host_request(handlers, request).await {
             Ok(response) => ("application/json", response),
             Err(status) => return pending_channel.reject(&status),

@@ -81,6 +81,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
     });
     (
         Arc::new(StreamHandlers {
+            local_volumes: crate::volumes::local_data::without_pods(&config),
             config,
             cgroup_driver: CgroupDriver::default(),
             runtime,

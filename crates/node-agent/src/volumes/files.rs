@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::node::stats::MemInfo;
+pub(super) use kybern_node_volumes::run_blocking;
 use nix::mount::{MsFlags, mount};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -32,12 +33,6 @@ pub(super) fn is_mounted(dir: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let device = |p: &Path| std::fs::metadata(p).map(|m| m.dev()).ok();
     device(dir) != dir.parent().and_then(device)
-}
-
-/// Runs a step that may block for a long time, for example because a volume has many files or a file server does not
-/// respond. It runs on a blocking thread, so it does not stall the rest of the agent.
-pub(super) async fn run_blocking(step: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    tokio::task::spawn_blocking(step).await.unwrap_or_else(|e| Err(Error::Setup(e.to_string())))
 }
 
 /// Removes a file, or a directory with its contents. Fails if something is mounted on the directory, so that a volume's

@@ -13,6 +13,7 @@ mod files;
 mod host_path;
 pub(crate) mod kubelet_dir;
 pub mod local;
+pub(crate) mod local_data;
 mod mount_points;
 mod nfs;
 mod ownership;

@@ -13,7 +13,6 @@ mod swap;
 
 use super::capacity::FsStats;
 use super::cgroup_stats::{read_cgroup, read_pod_cgroup, read_pressure};
-use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
 use super::sandboxes::{SandboxUsage, find_container_cgroup, read_sandboxes};
@@ -29,6 +28,7 @@ use kybern_api::error::Status;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
 use kybern_node_runtime::operation_metrics::add_operation_metrics;
+use kybern_node_volumes::disk_usage::UsageCache;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -2,9 +2,9 @@
 
 use super::fs_stats;
 use crate::config::Paths;
-use crate::node::disk_usage::{Measurement, Method, VOLUME_DIRS};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kybern_json::{Value, json};
+use kybern_node_volumes::disk_usage::{Measurement, Method, VOLUME_DIRS};
 use std::collections::HashMap;
 use std::path::PathBuf;
 

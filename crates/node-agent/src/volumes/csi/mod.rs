@@ -19,7 +19,7 @@ mod record;
 mod registry;
 mod request;
 mod state;
-mod stats;
+pub(super) mod stats;
 #[cfg(test)]
 mod tests;
 mod unmount;

@@ -50,18 +50,18 @@ pub(super) struct StatsCache(tokio::sync::Mutex<Option<(Instant, Arc<Vec<VolumeU
 
 /// The usage of a pod's volume.
 #[derive(Debug, Clone, Default)]
-struct VolumeUsage {
+pub(crate) struct VolumeUsage {
     /// The pod's UID.
-    pod_uid: String,
-    namespace: String,
+    pub(crate) pod_uid: String,
+    pub(crate) namespace: String,
     /// The volume's name in the pod.
-    name: String,
-    claim: Option<String>,
-    time: Timestamp,
-    bytes: Option<Amounts>,
-    inodes: Option<Amounts>,
+    pub(crate) name: String,
+    pub(crate) claim: Option<String>,
+    pub(crate) time: Timestamp,
+    pub(crate) bytes: Option<Amounts>,
+    pub(crate) inodes: Option<Amounts>,
     /// True if the volume is unhealthy. `None` if the driver does not check the volume's health.
-    is_abnormal: Option<bool>,
+    pub(crate) is_abnormal: Option<bool>,
 }
 
 /// A query for the usage of a pod's volume.
@@ -75,22 +75,24 @@ struct UsageQuery {
 }
 
 impl CsiVolumes {
-    /// Adds the usage of each pod's CSI volumes to the volumes in the kubelet's `/stats/summary`.
-    pub async fn add_to_summary(&self, summary: &mut Value) {
+    /// Adds the usage of each pod's CSI volumes and `local` volumes to the kubelet's `/stats/summary`.
+    pub(crate) async fn add_to_summary(&self, summary: &mut Value, local: &[VolumeUsage]) {
         let volumes = self.usage().await;
         for pod in summary["pods"].as_array_mut().into_iter().flatten() {
-            let pod_volumes = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod_uid.as_str());
-            let other_volumes = pod["volume"].as_array().into_iter().flatten().cloned();
-            let pod_volumes: Vec<Value> = pod_volumes.map(VolumeUsage::to_summary).chain(other_volumes).collect();
+            let pod_volumes = volumes.iter().chain(local).filter(|v| pod["podRef"]["uid"] == v.pod_uid.as_str());
+            let is_other = |entry: &&Value| !pod_volumes.clone().any(|v| entry["name"] == v.name.as_str());
+            let other_volumes = pod["volume"].as_array().into_iter().flatten().filter(is_other).cloned();
+            let pod_volumes: Vec<Value> =
+                pod_volumes.clone().map(VolumeUsage::to_summary).chain(other_volumes).collect();
             if !pod_volumes.is_empty() {
                 pod["volume"] = pod_volumes.into();
             }
         }
     }
 
-    /// Returns the `kubelet_volume_stats_*` metrics as text.
-    pub async fn metrics(&self) -> String {
-        metrics(&self.usage().await)
+    /// Returns the `kubelet_volume_stats_*` metrics of the CSI volumes and of `local`, as text.
+    pub(crate) async fn metrics(&self, local: &[VolumeUsage]) -> String {
+        metrics(&[self.usage().await.as_slice(), local].concat())
     }
 
     async fn usage(&self) -> Arc<Vec<VolumeUsage>> {

@@ -557,14 +557,14 @@ async fn volume_usage_is_in_the_node_statistics() {
     node.mount(&pod_with_claim("u1", "v")).await;
     let pod = json!({ "podRef": { "uid": "u1" }, "volume": [{ "name": "scratch" }] });
     let mut summary = json!({ "pods": [pod, { "podRef": { "uid": "u2" } }] });
-    node.csi.add_to_summary(&mut summary).await;
+    node.csi.add_to_summary(&mut summary, &[]).await;
     let volume = &summary["pods"][0]["volume"][0];
     assert_eq!((&volume["name"], &volume["usedBytes"]), (&json!("data"), &json!(40)));
     assert_eq!(volume["pvcRef"], json!({ "name": "v", "namespace": "ns" }));
     assert_eq!(volume["volumeHealthStats"], json!({ "abnormal": true }));
     assert_eq!(summary["pods"][0]["volume"][1]["name"], "scratch", "other volumes are kept");
     assert_eq!(summary["pods"][1]["volume"], Value::Null);
-    assert!(node.csi.metrics().await.contains("persistentvolumeclaim=\"v\"} 40\n"));
+    assert!(node.csi.metrics(&[]).await.contains("persistentvolumeclaim=\"v\"} 40\n"));
 }
 
 #[tokio::test]

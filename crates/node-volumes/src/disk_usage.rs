@@ -1,8 +1,8 @@
 //! Measures the disk usage of directories, for evictions and for `/stats/summary`.
 
-use super::capacity::FsStats;
 use futures::future::join_all;
 use jiff::Timestamp;
+use kybern_node_support::fs_stats::FsStats;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
@@ -14,17 +14,21 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The entries of a pod's directory that hold its volumes, and bind mounts of paths inside them.
-pub(super) const VOLUME_DIRS: &[&str] = &["volumes", "sub-paths"];
+pub const VOLUME_DIRS: &[&str] = &["volumes", "sub-paths"];
 /// Maximum age of a cached measurement, as in the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(60);
+/// A measurement also stays valid for this multiple of its duration, so that large volumes do not keep a disk busy.
+const AGE_PER_DURATION: u32 = 100;
 /// Timeout for the measurements that a request starts. The response is then sent without their results.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The space and the inodes that files use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct DirectoryUsage {
-    pub(super) bytes: i64,
-    pub(super) inodes: i64,
+pub struct DirectoryUsage {
+    /// The size of the allocated blocks.
+    pub bytes: i64,
+    /// The number of inodes.
+    pub inodes: i64,
 }
 
 impl DirectoryUsage {
@@ -39,7 +43,7 @@ impl DirectoryUsage {
 /// Returns the usage below a directory, skipping its `excluded` entries. As in the kubelet, symbolic links are not
 /// followed, other file systems are not counted, and hard-linked files are counted once. Files that disappear during
 /// the walk are ignored.
-pub(super) fn directory_usage(dir: &Path, excluded: &[&str]) -> DirectoryUsage {
+pub fn directory_usage(dir: &Path, excluded: &[&str]) -> DirectoryUsage {
     let mut usage = DirectoryUsage::default();
     let Ok(device) = std::fs::metadata(dir).map(|metadata| metadata.dev()) else { return usage };
     let (mut pending_dirs, mut seen_inodes) = (vec![dir.to_path_buf()], HashSet::new());
@@ -65,7 +69,7 @@ pub(super) fn directory_usage(dir: &Path, excluded: &[&str]) -> DirectoryUsage {
 
 /// The way in which a directory is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Method {
+pub enum Method {
     /// Adds up the files in the directory, except for the listed entries.
     Walk(&'static [&'static str]),
     /// Reports the usage of the whole file system, which may be on an unresponsive file server.
@@ -74,10 +78,13 @@ pub(super) enum Method {
 
 /// A directory's usage, and the size and free space of its file system.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Measurement {
-    pub(super) time: Timestamp,
-    pub(super) filesystem: FsStats,
-    pub(super) usage: DirectoryUsage,
+pub struct Measurement {
+    /// The time of the measurement.
+    pub time: Timestamp,
+    /// The directory's file system.
+    pub filesystem: FsStats,
+    /// The directory's own usage.
+    pub usage: DirectoryUsage,
 }
 
 /// Measures a directory. Returns `None` if the path is missing or is not a directory, such as a block volume.
@@ -108,12 +115,12 @@ struct CacheEntry {
 
 /// Measures directories on request, on blocking threads, and caches the results.
 #[derive(Default)]
-pub(super) struct UsageCache(Arc<Mutex<HashMap<PathBuf, CacheEntry>>>);
+pub struct UsageCache(Arc<Mutex<HashMap<PathBuf, CacheEntry>>>);
 
 impl UsageCache {
     /// Returns the latest measurements of these directories, and forgets all others. Measurements that take longer
     /// than `MAX_WAIT` continue in the background, and a later call returns them.
-    pub(super) async fn get(&self, dirs: HashMap<PathBuf, Method>, now: Timestamp) -> HashMap<PathBuf, Measurement> {
+    pub async fn get(&self, dirs: HashMap<PathBuf, Method>, now: Timestamp) -> HashMap<PathBuf, Measurement> {
         let (walks, filesystems): (Vec<_>, Vec<_>) =
             self.claim_expired(dirs).into_iter().partition(|(_, method)| *method != Method::FileSystem);
         // The walks share one thread, to limit the load on the disk. Each file system has its own, because it may hang.
@@ -145,10 +152,13 @@ impl UsageCache {
         dirs: Vec<(PathBuf, Method)>,
         measure: impl Fn(&Path, Method) -> Option<Measurement> + Send + 'static,
     ) -> JoinHandle<()> {
-        let (entries, expires_at) = (self.0.clone(), Some(Instant::now() + MAX_AGE));
+        let (entries, requested_at) = (self.0.clone(), Instant::now());
         tokio::task::spawn_blocking(move || {
             for (dir, method) in dirs {
+                let start = Instant::now();
                 let latest = kybern_supervise::catch_unwind("disk-usage", || measure(&dir, method)).flatten();
+                let max_age = (start.elapsed() * AGE_PER_DURATION).clamp(MAX_AGE, MAX_AGE * 60);
+                let expires_at = Some(requested_at + max_age);
                 entries.lock().insert(dir, CacheEntry { latest, expires_at, is_pending: false });
             }
         })

@@ -6,7 +6,7 @@ use nix::mount::{MntFlags, umount2};
 use std::path::{Path, PathBuf};
 
 /// Returns the mount table, which is the content of `/proc/self/mountinfo`.
-pub(crate) fn read_mount_table() -> Result<String> {
+pub fn read_mount_table() -> Result<String> {
     let table = Path::new("/proc/self/mountinfo");
     std::fs::read_to_string(table).map_err(Error::file("read", table))
 }
@@ -31,7 +31,7 @@ pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// When the mount table cannot be read.
-pub(crate) fn is_mount_point(dir: &Path) -> Result<bool> {
+pub fn is_mount_point(dir: &Path) -> Result<bool> {
     Ok(mounts_below(&[dir])?.contains(&canonicalize_parent(dir)))
 }
 
@@ -55,12 +55,12 @@ pub fn unmount_below(dirs: &[&Path]) -> Result<()> {
 ///
 /// # Errors
 /// When a mount is in use, or cannot be unmounted.
-pub(crate) fn unmount_unused(dir: &Path) -> Result<()> {
+pub fn unmount_unused(dir: &Path) -> Result<()> {
     unmount(mounts_below(&[dir])?, MntFlags::empty())
 }
 
 /// Unmounts everything below the directories, but not the directories themselves, which may be separate disks.
-pub(crate) fn unmount_inside(dirs: &[&Path]) -> Result<()> {
+pub fn unmount_inside(dirs: &[&Path]) -> Result<()> {
     // Any of the directories may be a symbolic link.
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| dir.canonicalize().unwrap_or_else(|_| (*dir).to_owned())).collect();
     let dirs: Vec<&Path> = dirs.iter().map(PathBuf::as_path).collect();
@@ -82,7 +82,7 @@ fn unmount(points: Vec<PathBuf>, flags: MntFlags) -> Result<()> {
 }
 
 /// Decodes the octal escapes that mountinfo uses for space, tab, newline and backslash.
-pub(crate) fn unescape(text: &str) -> String {
+pub fn unescape(text: &str) -> String {
     let mut parts = text.split('\\');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {

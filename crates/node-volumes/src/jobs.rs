@@ -1,0 +1,239 @@
+//! Runs the servers' jobs. The files are read and written by a child process.
+
+use crate::locks::VolumeLock;
+use crate::pause::{MAX_PAUSE, Pause};
+use crate::trash::TrashState;
+use crate::{LocalVolumes, StorageDir};
+use kybern_node_support::fs_stats::FsStats;
+use kybern_volume_api::job::{Failure, Job, Outcome, Progress, SavedSnapshot, SendMode, VolumeRef, VolumeRepository};
+use kybern_volume_api::link::{Reporter, Session};
+use kybern_volume_api::remote;
+use kybern_volume_jobs::{BackupVolume, Capture, Observer, Repository, Snapshot, Transfer, Worker};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::DuplexStream;
+use tokio::time::{Instant, sleep};
+
+/// Timeout for stopped pods to release a volume.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between checks of the free space, or of a volume's pods.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The origin of a volume that was not filled from a backup.
+const COPY_ORIGIN: &str = "copy";
+
+impl LocalVolumes {
+    /// Runs a job, after the earlier ones for its volumes. Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// When the job fails, or one of its volumes is deleted meanwhile.
+    pub async fn run_job(self: Arc<Self>, job: Job, session: Session) -> Result<Outcome, Failure> {
+        let names = match &job {
+            Job::Inspect(_) => Vec::new(),
+            Job::Backup(all) => all.iter().map(|target| target.volume.name.clone()).collect(),
+            Job::Restore { target: VolumeRepository { volume, .. }, .. }
+            | Job::Send { volume, .. }
+            | Job::Receive { volume, .. }
+            | Job::Abort(volume)
+            | Job::Discard(volume)
+            | Job::Undelete(volume) => vec![volume.name.clone()],
+        };
+        names.iter().try_for_each(|name| self.storage.volume(name).map(drop)).map_err(Failure::new)?;
+        let run = async {
+            let lock = self.locks.lock(&names).await;
+            self.idle_since.lock().retain(|name, _| !names.contains(name));
+            let pause = Pause::new(self.clone(), lock.clone());
+            let running = RunningJob { volumes: self.clone(), lock, pause, reporter: session.reporter };
+            let result = running.run(job, session.data).await;
+            running.pause.finish().await;
+            result
+        };
+        let result = tokio::select! {
+            result = Box::pin(run) => result,
+            () = self.deletions.wait_until_any_is_locked(&names) => Err(Failure::new("the volume was deleted")),
+        };
+        result.inspect_err(|error| tracing::warn!(volumes = ?names, %error, "a job on volumes failed"))
+    }
+}
+
+/// A job whose volumes are locked.
+struct RunningJob {
+    volumes: Arc<LocalVolumes>,
+    lock: Arc<VolumeLock>,
+    pause: Pause,
+    reporter: Reporter,
+}
+
+impl RunningJob {
+    async fn run(&self, job: Job, data: DuplexStream) -> Result<Outcome, Failure> {
+        match job {
+            Job::Inspect(assigned) => {
+                return self.volumes.inspect(assigned).await.map(Outcome::Inventory).map_err(Failure::new);
+            }
+            Job::Backup(targets) => return self.back_up(targets, data).await.map(Outcome::Saved),
+            Job::Restore { target, snapshot } => {
+                self.volumes.discard_incoming(&self.lock).await;
+                let result = self.restore(target, snapshot, data).await;
+                self.volumes.discard_incoming(&self.lock).await;
+                result?;
+            }
+            Job::Send { mode, .. } => self.send(mode, data).await?,
+            Job::Receive { volume, commit } => self.receive(&volume, commit, data).await?,
+            Job::Abort(_) => self.step(StorageDir::discard_incoming).await?,
+            Job::Discard(_) => {
+                self.wait_for_release().await?;
+                let now = self.volumes.clock.now();
+                self.step(move |storage, name| storage.discard(name, TrashState::Superseded, now)).await?;
+            }
+            Job::Undelete(_) => self.step(StorageDir::undelete).await?,
+        }
+        Ok(Outcome::Done)
+    }
+
+    async fn back_up(&self, targets: Vec<VolumeRepository>, data: DuplexStream) -> Result<Vec<SavedSnapshot>, Failure> {
+        let (mut volumes, remotes) = (Vec::new(), remote::connect(data, targets.len()));
+        for (VolumeRepository { volume, password }, storage) in targets.into_iter().zip(remotes) {
+            volumes.push(BackupVolume {
+                tags: vec![format!("{}/{}", volume.namespace, volume.claim)],
+                source: self.step(move |storage, _| storage.open(&volume.name)).await?,
+                repository: Repository { storage, password },
+                host: self.volumes.settings.node.clone(),
+                description: String::new(),
+            });
+        }
+        let snapshots = Worker::default().backup(volumes, self.capture(), self).await?;
+        let saved =
+            |Snapshot {
+                 id, files, bytes, added_bytes, pause_millis, inconsistent, skipped, skipped_examples, ..
+             }| {
+                SavedSnapshot { id, files, bytes, added_bytes, pause_millis, inconsistent, skipped, skipped_examples }
+            };
+        Ok(snapshots.into_iter().map(saved).collect())
+    }
+
+    async fn restore(&self, target: VolumeRepository, snapshot: String, data: DuplexStream) -> Result<(), Failure> {
+        let dir = self.open_incoming(&target.volume).await?;
+        let repository = Repository { storage: remote::connect(data, 1).remove(0), password: target.password };
+        self.within_free_space(Worker::default().restore(&repository, &snapshot, dir, self)).await?;
+        self.commit(format!("backup {snapshot}")).await
+    }
+
+    async fn send(&self, mode: SendMode, data: DuplexStream) -> Result<(), Failure> {
+        if mode == SendMode::Stopped {
+            self.wait_for_release().await?;
+        }
+        let source = self.step(StorageDir::open).await?;
+        let capture = (mode == SendMode::Frozen).then(|| self.capture());
+        let transfer = Worker::default().send(source, capture, data, self).await?;
+        if mode == SendMode::Stopped {
+            self.step(StorageDir::ensure_unused).await?;
+        }
+        if mode == SendMode::Live { Ok(()) } else { ensure_consistent(transfer) }
+    }
+
+    async fn receive(&self, volume: &VolumeRef, commit: bool, data: DuplexStream) -> Result<(), Failure> {
+        let dir = self.open_incoming(volume).await?;
+        let state = self.step(StorageDir::transfer_state).await?;
+        let transfer = self.within_free_space(Worker::default().receive(dir, state, data, self)).await?;
+        if commit {
+            ensure_consistent(transfer)?;
+            self.commit(COPY_ORIGIN.into()).await?;
+        }
+        Ok(())
+    }
+
+    async fn open_incoming(&self, volume: &VolumeRef) -> Result<PathBuf, Failure> {
+        self.wait_for_release().await?;
+        let limit = volume.size_limit;
+        self.step(move |storage, name| storage.open_incoming(name, limit)).await
+    }
+
+    async fn commit(&self, origin: String) -> Result<(), Failure> {
+        let now = self.volumes.clock.now();
+        self.step(move |storage, name| {
+            storage.commit(name, &origin, now).inspect(|()| tracing::info!(volume = name, origin, "filled a volume"))
+        })
+        .await
+    }
+
+    /// Fills the incoming copy, but gives it up before the disk is so full that pods are evicted.
+    async fn within_free_space<T>(
+        &self,
+        fill: impl Future<Output = kybern_volume_jobs::Result<T>>,
+    ) -> Result<T, Failure> {
+        let reserved = self.volumes.reserved_bytes();
+        let is_low = || FsStats::read(&self.volumes.storage.root).is_ok_and(|disk| disk.free < reserved);
+        let shortage = async {
+            loop {
+                if is_low() {
+                    self.volumes.erase_trash(reserved.saturating_add(reserved / 4)).await;
+                    if is_low() {
+                        return;
+                    }
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = fill => return Ok(result?),
+            () = shortage => {}
+        }
+        self.volumes.discard_incoming(&self.lock).await;
+        let (node, mebibytes) = (&self.volumes.settings.node, reserved >> 20);
+        Err(Failure::new(format!("node {node} has no space for the volume: {mebibytes} MiB must stay free")))
+    }
+
+    fn capture(&self) -> Capture {
+        let min_free_bytes = self.volumes.reserved_bytes().unsigned_abs();
+        Capture { staging: self.volumes.storage.root.clone(), max_pause: MAX_PAUSE, min_free_bytes }
+    }
+
+    /// Waits until no pod has the volume set up. Until then, a container could still start with it.
+    async fn wait_for_release(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            match self.step(StorageDir::ensure_unused).await {
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn step<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&StorageDir, &str) -> crate::error::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        self.volumes.with_volume(&self.lock, step).await.map_err(Failure::new)
+    }
+}
+
+fn ensure_consistent(transfer: Transfer) -> Result<(), Failure> {
+    transfer.inconsistent.map_or(Ok(()), |cause| Err(Failure::new(format!("the copy is not consistent: {cause}"))))
+}
+
+#[async_trait::async_trait]
+impl Observer for RunningJob {
+    fn started(&self, pid: u32) {
+        self.volumes.pods.lower_priority(pid);
+    }
+
+    fn progress(&self, progress: kybern_volume_jobs::Progress) {
+        self.reporter.progress(Progress {
+            bytes: progress.bytes,
+            total_bytes: progress.total_bytes,
+            ..Progress::default()
+        });
+    }
+
+    async fn prepare(&self) -> Result<(), String> {
+        self.pause.prepare().await
+    }
+
+    async fn freeze(&self) -> Result<(), String> {
+        self.pause.freeze().await
+    }
+
+    async fn thaw(&self) -> Result<(), String> {
+        self.pause.thaw().await
+    }
+}

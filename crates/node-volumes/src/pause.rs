@@ -1,0 +1,96 @@
+//! Pauses the pods of some volumes while the last changes to their files are read.
+
+use crate::freeze::Freeze;
+use crate::locks::VolumeLock;
+use crate::{LocalVolumes, freeze_lock};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// Maximum time for which a job keeps pods frozen.
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// Maximum time for which pods stay frozen if the agent hangs.
+const WATCHDOG_LIMIT: Duration = Duration::from_secs(15);
+/// Timeout for running probes and container starts to finish.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One job's pause. Dropping it thaws the pods and runs their remaining hooks.
+pub(crate) struct Pause {
+    volumes: Arc<LocalVolumes>,
+    lock: Arc<VolumeLock>,
+    /// The freeze, and the UIDs of its pods.
+    frozen: Mutex<Option<(Freeze, BTreeSet<String>)>>,
+    /// The task that runs the hooks, and a sender whose drop starts the second ones.
+    hooks: Mutex<(Option<JoinHandle<()>>, Option<oneshot::Sender<()>>)>,
+}
+
+impl Pause {
+    pub(crate) fn new(volumes: Arc<LocalVolumes>, lock: Arc<VolumeLock>) -> Self {
+        Self { volumes, lock, frozen: Mutex::default(), hooks: Mutex::default() }
+    }
+
+    fn pods(&self) -> BTreeSet<String> {
+        self.volumes.storage.pods_using(&self.lock.names)
+    }
+
+    /// Runs the pods' first hooks.
+    pub(crate) async fn prepare(&self) -> Result<(), String> {
+        self.finish().await;
+        let (volumes, lock, pods) = (self.volumes.clone(), self.lock.clone(), self.pods());
+        let ((result_sender, result), (end_sender, end)) = (oneshot::channel(), oneshot::channel());
+        // A task keeps the hooks in order even if the job is cancelled during the first one.
+        let task = tokio::spawn(async move {
+            let Some(volume) = lock.names.first() else { return };
+            volumes.run_after_hooks(volume).await;
+            let results = join_all(pods.iter().map(|uid| volumes.run_before_hook(volume, uid))).await;
+            result_sender.send(results.into_iter().collect::<Result<(), String>>()).ok();
+            end.await.ok();
+            volumes.run_after_hooks(volume).await;
+        });
+        *self.hooks.lock() = (Some(task), Some(end_sender));
+        result.await.unwrap_or_else(|_| Err("the hooks did not run".into()))
+    }
+
+    pub(crate) async fn freeze(&self) -> Result<(), String> {
+        let (pods, deadline) = (self.pods(), tokio::time::Instant::now() + LOCK_TIMEOUT);
+        let (mut locks, mut freezers) = (Vec::new(), Vec::new());
+        // The order is the same for all jobs, so they cannot deadlock.
+        for uid in &pods {
+            let lock = tokio::time::timeout_at(deadline, freeze_lock::lock_for_freeze(uid)).await;
+            locks.push(lock.map_err(|_| "cannot freeze the pod: a probe or a container start does not finish")?);
+            match self.volumes.pods.freezer(uid) {
+                Some(freezer) => freezers.push(freezer),
+                None if self.volumes.running_containers(uid).await.is_ok_and(|running| running.is_empty()) => {}
+                None => return Err("cannot freeze the pod: its cgroup has no freezer".into()),
+            }
+        }
+        let freeze = Freeze::start(freezers, WATCHDOG_LIMIT, locks).await?;
+        *self.frozen.lock() = Some((freeze, pods));
+        Ok(())
+    }
+
+    /// Thaws the pods, and starts their second hooks. Fails if a pod could write since the freeze.
+    pub(crate) async fn thaw(&self) -> Result<(), String> {
+        let _start_hooks_on_return = self.hooks.lock().1.take();
+        let Some((freeze, pods)) = self.frozen.lock().take() else { return Ok(()) };
+        let has_new_pod = !self.pods().is_subset(&pods);
+        match freeze.end().await {
+            false => Err("the pod thawed before all changes were read".into()),
+            true if has_new_pod => Err("another pod started to use the volume".into()),
+            true => Ok(()),
+        }
+    }
+
+    /// Thaws the pods, and waits for their hooks.
+    pub(crate) async fn finish(&self) {
+        self.thaw().await.ok();
+        let task = self.hooks.lock().0.take();
+        if let Some(task) = task {
+            task.await.ok();
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Keeps the files of deleted volumes until they expire or the disk needs their space.
+
+use crate::error::{Error, Result};
+use crate::mounts::unmount_inside;
+use crate::storage::{StorageDir, exists, lock_dir, names, rename};
+use jiff::Timestamp;
+use kybern_node_support::fs_stats::FsStats;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+const TRASH: &str = ".trash";
+
+/// The reason why files are in the trash, in the order in which they are given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TrashState {
+    /// They may be incomplete, and are erased as soon as possible.
+    Erasing,
+    /// Another copy has replaced them.
+    Superseded,
+    /// Their volume was deleted, and can be undeleted.
+    Deleted,
+}
+
+impl TrashState {
+    const ALL: [Self; 3] = [Self::Erasing, Self::Superseded, Self::Deleted];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Erasing => "erasing",
+            Self::Superseded => "superseded",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+/// A volume in the trash.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TrashItem {
+    state: TrashState,
+    pub(crate) time: Timestamp,
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+}
+
+impl StorageDir {
+    /// Returns the items in the order in which they are given up. Other files in the trash are left alone.
+    pub(crate) fn trash(&self) -> Vec<TrashItem> {
+        let dir = self.root.join(TRASH);
+        let parse = |file: String| {
+            let mut parts = file.rsplitn(3, '_');
+            let (time, state, name) = (parts.next()?, parts.next()?, parts.next()?);
+            Some(TrashItem {
+                state: TrashState::ALL.into_iter().find(|known| known.as_str() == state)?,
+                time: Timestamp::from_millisecond(time.parse().ok()?).ok()?,
+                name: name.into(),
+                path: dir.join(&file),
+            })
+        };
+        let mut items: Vec<TrashItem> = names(&dir).into_iter().filter_map(parse).collect();
+        items.sort();
+        items
+    }
+
+    /// Returns the volumes that can be undeleted, oldest first.
+    pub(crate) fn deleted(&self) -> Vec<TrashItem> {
+        self.trash().into_iter().filter(|item| item.state == TrashState::Deleted).collect()
+    }
+
+    /// Moves a volume or its incoming copy to the trash, if it exists. If the disk is too full even for that, erases it.
+    pub(crate) fn move_to_trash(&self, path: &Path, state: TrashState, now: Timestamp) -> Result<()> {
+        if !exists(path) {
+            return Ok(());
+        }
+        self.unmount(path)?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        match self.rename_into_trash(path, &name, state, now) {
+            Err(error) if is_disk_full(&error) => self.erase(path),
+            result => result.map(drop),
+        }
+    }
+
+    fn rename_into_trash(&self, path: &Path, name: &str, state: TrashState, time: Timestamp) -> Result<PathBuf> {
+        let dir = self.subdir(TRASH)?;
+        let mut paths = (time.as_millisecond()..).map(|time| dir.join(format!("{name}_{}_{time}", state.as_str())));
+        let free_path = paths.find(|path| !exists(path)).unwrap_or_default();
+        rename(path, &free_path).map(|()| free_path)
+    }
+
+    pub(crate) fn undelete(&self, name: &str) -> Result<()> {
+        let volume = self.volume(name)?;
+        if exists(&volume) {
+            return Ok(());
+        }
+        let item = self.deleted().into_iter().rfind(|item| item.name == name);
+        let item = item.ok_or_else(|| Error::Setup(format!("the files of volume {name} have been erased")))?;
+        rename(&item.path, &volume)
+    }
+
+    /// Erases the items for whose time of deletion `is_due` returns true. It is asked right before each item, so it can
+    /// measure the disk. Returns true if anything was erased.
+    pub fn erase_trash(&self, is_due: impl Fn(Timestamp) -> bool) -> bool {
+        let Ok(_lock) = lock_dir(&self.root.join(TRASH)) else { return false };
+        let mut has_erased = false;
+        for item in self.trash().into_iter().filter(|item| item.state == TrashState::Erasing || is_due(item.time)) {
+            match self.erase_item(&item) {
+                Ok(()) => {
+                    tracing::info!(path = %item.path.display(), "erased a volume's files from the trash");
+                    has_erased = true;
+                }
+                Err(error) => tracing::warn!(volume = item.name, %error, "cannot erase a volume from the trash"),
+            }
+        }
+        has_erased
+    }
+
+    fn erase_item(&self, item: &TrashItem) -> Result<()> {
+        if item.state != TrashState::Deleted {
+            return self.erase(&item.path);
+        }
+        // A half-erased volume must not be undeleted. Without its record, the servers do not offer it either.
+        match self.rename_into_trash(&item.path, &item.name, TrashState::Erasing, item.time) {
+            Ok(path) => self.remove_unneeded_record(&item.name).and(self.erase(&path)),
+            Err(error) if is_disk_full(&error) => self.remove_record(&item.name).and_then(|()| self.erase(&item.path)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Erases a directory, or a link with its image.
+    pub(crate) fn erase(&self, path: &Path) -> Result<()> {
+        self.unmount(path)?;
+        let dirs = self.image_dir(path).into_iter().chain([path.to_owned()]);
+        dirs.filter(|dir| exists(dir))
+            .try_for_each(|dir| std::fs::remove_dir_all(&dir).map_err(Error::file("remove", &dir)))
+    }
+
+    /// Unmounts a volume's image, and the file systems that pods with Bidirectional mount propagation have left in it.
+    fn unmount(&self, path: &Path) -> Result<()> {
+        unmount_inside(&[self.image_dir(path).as_deref().unwrap_or(path)])
+    }
+
+    /// Returns true if erasing volumes frees space for `dir`.
+    pub fn shares_disk_with(&self, dir: &Path) -> bool {
+        let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+        // Btrfs subvolumes and ZFS datasets have their own device numbers, but share their free space.
+        let free_mebibytes = |path: &Path| FsStats::read(path).map(|disk| disk.free >> 20).ok();
+        device(&self.root) == device(dir) || free_mebibytes(&self.root) == free_mebibytes(dir)
+    }
+}
+
+fn is_disk_full(error: &Error) -> bool {
+    matches!(error, Error::File { source, .. } if source.kind() == ErrorKind::StorageFull)
+}
