@@ -34,8 +34,36 @@ jobs:
         with:
           name: packages-${{ matrix.runner }}
           path: packages
+  envtest:
+    strategy:
+      matrix:
+        include:
+          - {runner: macos-15, platform: darwin-arm64}
+          - {runner: ubuntu-22.04, platform: linux-amd64}
+          - {runner: ubuntu-22.04-arm, platform: linux-arm64}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    env:
+      PLATFORM: ${{ matrix.platform }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - if: runner.os == 'macOS'
+        run: brew install kubernetes-cli
+      - name: Build kybern-envtest
+        run: |
+          rustup toolchain install
+          cargo build --locked --release --package kybern-envtest
+      - name: Test it
+        run: tests/packaging/envtest.sh target/release/kybern-envtest
+      - run: cp target/release/kybern-envtest "kybern-envtest-${GITHUB_REF_NAME#v}-$PLATFORM"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: envtest-${{ matrix.platform }}
+          path: kybern-envtest-*
   publish:
-    needs: [test, advisories, build]
+    needs: [test, advisories, build, envtest]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release

@@ -18,7 +18,8 @@ pub(crate) fn run(directory: &Path) -> Result<()> {
 }
 
 fn create_links(directory: &Path) -> Result<PathBuf> {
-    let program = std::env::current_exe()?;
+    // On macOS, the path may be that of a link.
+    let program = std::env::current_exe()?.canonicalize()?;
     std::fs::create_dir_all(directory)?;
     let directory = directory.canonicalize()?;
     for name in [API_SERVER, ETCD] {

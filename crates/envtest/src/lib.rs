@@ -3,6 +3,8 @@
 //! `kybern envtest install` links these names to the Kybern binary, and [`run_if_requested`] recognises them. The API
 //! server keeps its data in its own memory, so `etcd` only has to answer envtest's health check.
 //! `kybern envtest run` adds the scheduler and simulated nodes to the same server.
+//!
+//! The program `kybern-envtest` has only these commands, so this crate must build on macOS and without RocksDB.
 
 // Its macros replace `println!` and its relatives.
 #[macro_use]

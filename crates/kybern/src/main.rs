@@ -14,6 +14,7 @@ mod released;
 
 use clap::Parser;
 use kybern_config::cli;
+use kybern_support::exit::{format_error, report};
 use kybern_support::limits;
 use std::process::ExitCode;
 
@@ -32,38 +33,4 @@ fn main() -> ExitCode {
     }
     let failure_exit_code = cli.command.failure_exit_code();
     report(commands::run(cli), failure_exit_code)
-}
-
-/// Prints the error, if there is one, and returns the exit code.
-fn report(result: anyhow::Result<ExitCode>, failure_exit_code: u8) -> ExitCode {
-    match result {
-        Ok(code) => code,
-        Err(e) => {
-            eprintln!("{}error: {}", kybern_support::journal::error_prefix(), format_error(&e));
-            ExitCode::from(failure_exit_code)
-        }
-    }
-}
-
-/// Formats an error and its causes on one line. Skips a cause if the text so far already ends with it.
-fn format_error(error: &anyhow::Error) -> String {
-    let mut line = String::new();
-    for cause in error.chain().map(|c| c.to_string().replace('\n', " ")) {
-        if !line.ends_with(&cause) {
-            line = if line.is_empty() { cause } else { format!("{line}: {cause}") };
-        }
-    }
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_cause_appears_once() {
-        let error =
-            anyhow::anyhow!("denied\nby the kernel").context("open /x: denied by the kernel").context("cannot start");
-        assert_eq!(format_error(&error), "cannot start: open /x: denied by the kernel");
-    }
 }

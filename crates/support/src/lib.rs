@@ -7,6 +7,7 @@ pub mod output;
 
 pub mod clock;
 pub mod defaults;
+pub mod exit;
 pub mod journal;
 pub mod kubeconfig;
 pub mod limits;
