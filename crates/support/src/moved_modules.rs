@@ -1,7 +1,7 @@
 //! Keeps log filters working that name modules by their paths in earlier releases.
 
 /// The former and the current path of each module that has moved to another crate.
-const MOVED_MODULES: [(&str, &str); 19] = [
+const MOVED_MODULES: &[(&str, &str)] = &[
     ("kybern::bench", "kybern_load_generators"),
     ("kybern::config", "kybern_config"),
     ("kybern::dev", "kybern_dev_cluster"),
@@ -21,6 +21,12 @@ const MOVED_MODULES: [(&str, &str); 19] = [
     ("kybern_node_agent::images::pull_monitor", "kybern_node_runtime::pull_monitor"),
     ("kybern_node_agent::runtime::cri", "kybern_node_runtime::cri"),
     ("kybern_node_agent::runtime::events", "kybern_node_runtime::events"),
+    ("kybern_node_agent::node::lease", "kybern_node_model::node::lease"),
+    ("kybern_raftstore::state_machine::expire", "kybern_store::state_machine::expire"),
+    ("kybern_roles::bootstrap", "kybern_control_plane::bootstrap"),
+    ("kybern_roles::leader_tasks", "kybern_control_plane"),
+    ("kybern::roles::bootstrap", "kybern_control_plane::bootstrap"),
+    ("kybern::roles::leader_tasks", "kybern_control_plane"),
 ];
 
 /// Returns the filter with additional directives for the current paths of the modules that it used to select.
@@ -32,7 +38,7 @@ pub(crate) fn translate_filter(filter: &str) -> String {
     directives.sort_by_key(|(target, _)| target.len());
     let mut translated = String::new();
     for (target, rest) in directives {
-        for (former, current) in MOVED_MODULES {
+        for &(former, current) in MOVED_MODULES {
             if let Some(submodule) = target.strip_prefix(former) {
                 translated += &format!("{current}{submodule}{rest},");
             } else if former.starts_with(target) && !current.starts_with(target) {
@@ -51,7 +57,8 @@ mod tests {
     fn former_paths_select_the_moved_modules() {
         for (filter, added) in [
             ("", ""),
-            ("info,kybern=debug,access=debug,kybern_roles=trace", ""),
+            ("info,kybern=debug,access=debug,kybern_keys=trace", ""),
+            ("kybern_roles=trace", "kybern_control_plane::bootstrap=trace,kybern_control_plane=trace,"),
             ("warn,kybern::roles::server=debug", "kybern_roles::server=debug,"),
             ("kybern::snapshot", "kybern_backup::snapshot,"),
             ("kybern_node_agent::runtime=off", "kybern_node_runtime::cri=off,kybern_node_runtime::events=off,"),

@@ -18,12 +18,19 @@ pub(super) fn simulation(options: SoakOptions) -> Result<()> {
 }
 
 pub(super) fn known_bugs(options: SoakOptions) -> Result<()> {
-    run_test("testing::simulation::tests::every_known_bug_is_found", options)
+    // The known bugs exist only with debug assertions.
+    let config = ["--config", "profile.release.package.kybern-store.debug-assertions=true"];
+    run_test_with(&config, "testing::simulation::tests::every_known_bug_is_found", options)
 }
 
 fn run_test(name: &str, options: SoakOptions) -> Result<()> {
+    run_test_with(&[], name, options)
+}
+
+fn run_test_with(cargo_flags: &[&str], name: &str, options: SoakOptions) -> Result<()> {
+    let target = [&["kybern-raftstore", "--lib"], cargo_flags].concat();
     let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
-    let status = cargo_test::command(&["kybern-raftstore", "--lib"], &["--ignored", "--exact", name])?
+    let status = cargo_test::command(&target, &["--ignored", "--exact", name])?
         .env("KYBERN_SOAK_MINUTES", options.minutes.to_string())
         .env("KYBERN_SOAK_SEED", options.seed().to_string())
         .env("KYBERN_REPORTS", Path::new(&cache).join("reports"))

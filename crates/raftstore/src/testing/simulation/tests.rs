@@ -157,6 +157,7 @@ fn assert_all_found(bugs: &[KnownBug]) {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "release builds have no known bugs")]
 fn known_bugs_are_found() {
     assert_all_found(&QUICK_BUGS);
 }
