@@ -73,6 +73,9 @@ enum Task {
         /// Number of pods that are already running when `scale` starts to measure
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
+        /// Amount of data for `volumes`, in percent of 5 GB and 200,000 files; 100 needs 25 GB in /var/tmp
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+        percent: u64,
         /// Path of kube-apiserver for `versus`, `control-plane` and `envtest`
         #[arg(long, value_name = "PATH")]
         kube_apiserver: Option<PathBuf>,
@@ -148,6 +151,7 @@ fn main() -> anyhow::Result<()> {
             bench::control_plane(kube_apiserver, etcd, nodes)
         }
         Task::Bench { case: bench::Case::Envtest, kube_apiserver, etcd, .. } => bench::envtest(kube_apiserver, etcd),
+        Task::Bench { case: bench::Case::Volumes, percent, .. } => bench::volumes(percent),
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
         Task::Simulate { options } => simulate::run(&options),
         Task::Compare(args) => compare::run(args),

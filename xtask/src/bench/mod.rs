@@ -25,6 +25,7 @@ mod store;
 mod tls_records;
 mod training;
 mod versus;
+mod volume_data;
 mod volumes;
 mod watches;
 pub(crate) mod workload;
@@ -93,6 +94,8 @@ pub enum Case {
     ControlPlane,
     /// Startup time and memory of the programs for envtest, compared with kube-apiserver and etcd
     Envtest,
+    /// Backups and restores of volumes, compared with restic, and the pauses for a backup and a move
+    Volumes,
     /// The workload that `cargo xtask optimize --pgo` trains on: a short run of most of the other cases
     Training,
 }
@@ -297,6 +300,14 @@ pub fn control_plane(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, nod
 pub fn envtest(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>) -> Result<()> {
     let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
     runtime()?.block_on(envtest::run(&kube_apiserver, &etcd))
+}
+
+/// Compares backups and restores with restic, on `percent` of the full amount of data.
+///
+/// # Errors
+/// Fails if restic is missing, or if a job fails or gives different files.
+pub fn volumes(percent: u64) -> Result<()> {
+    runtime()?.block_on(volume_data::run(percent))
 }
 
 /// Returns the paths of kube-apiserver and etcd, and prints their versions.
