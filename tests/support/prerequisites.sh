@@ -95,6 +95,8 @@ provide_test_programs() {
   provide_node
   provide_package busybox-static sh -c '/bin/busybox true && ! ldd /bin/busybox'
   provide_package e2fsprogs command -v mkfs.ext4
+  provide_package xfsprogs command -v mkfs.xfs
+  provide_package restic command -v restic
   provide_bind
   if directory=$(debian_programs pebble pebble); then
     for program in "$directory"/*; do link_program "$program"; done

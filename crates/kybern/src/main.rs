@@ -24,6 +24,9 @@ fn main() -> ExitCode {
         return code;
     }
     limits::raise_open_files();
+    if let Some(code) = kybern_volume_data::run_if_requested() {
+        return code;
+    }
     if let Some(result) = kybern_roles::node_daemon::run_if_requested().or_else(kybern_envtest::run_if_requested) {
         return report(result.map(|()| ExitCode::SUCCESS), 1);
     }

@@ -51,6 +51,8 @@ pub(crate) async fn run(
         .arg(protocol::ARGUMENT)
         // Trees contain times with the local offset, and would change with the time zone.
         .env("TZ", "UTC0")
+        // rustic would capture a backtrace for every failed lookup.
+        .env("RUST_LIB_BACKTRACE", "0")
         .stdin(input)
         .stdout(peer)
         .kill_on_drop(true)

@@ -1,0 +1,100 @@
+//! Damaged repositories.
+
+use crate::support::{Fixture, MIB, describe, let_files_age, random};
+use kybern_volume_jobs::{CheckReport, ErrorKind, Repository, Subset};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+fn flip_bit(path: &Path) {
+    let mut data = fs::read(path).unwrap();
+    data[40] ^= 1;
+    fs::write(path, data).unwrap();
+}
+
+fn truncate(path: &Path) {
+    fs::write(path, &fs::read(path).unwrap()[..20]).unwrap();
+}
+
+fn remove(path: &Path) {
+    fs::remove_file(path).unwrap();
+}
+
+async fn check(fixture: &Fixture) -> CheckReport {
+    fixture.worker.check(&fixture.repository, Subset::ALL).await.unwrap()
+}
+
+async fn filled_volume() -> Fixture {
+    let fixture = Fixture::new();
+    fixture.write("directory/file", random(MIB));
+    let_files_age().await;
+    fixture
+}
+
+#[tokio::test]
+async fn the_backup_after_a_check_replaces_damaged_packs() {
+    let fixture = filled_volume().await;
+    let first = fixture.round_trip().await;
+    for damage in [flip_bit, truncate, remove] {
+        // The smaller pack has the trees, and the larger one the data.
+        for pack in 0..2 {
+            damage(&fixture.stored("data").await[pack].1);
+            assert_eq!(fixture.restore(&first).await.unwrap_err().kind, ErrorKind::Damaged);
+            let report = check(&fixture).await;
+            assert!(report.damaged_files.len() == 1 && report.damaged_snapshots.contains(&first.id), "{report:?}");
+            let refusal = fixture.worker.prune(&fixture.repository, Duration::ZERO).await.unwrap_err();
+            assert!(refusal.message.contains("while the damaged backup"), "{refusal}");
+            fixture.round_trip().await;
+            assert_eq!(check(&fixture).await, CheckReport::default());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_backup_never_relies_on_a_missing_pack() {
+    let fixture = filled_volume().await;
+    fixture.round_trip().await;
+    remove(&fixture.stored("data").await[1].1);
+    assert_eq!(fixture.try_backup(&()).await.unwrap_err().kind, ErrorKind::Damaged);
+    assert_eq!(fixture.stored("snapshots").await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_check_rebuilds_the_other_files_but_only_with_the_right_key() {
+    let fixture = filled_volume().await;
+    let snapshot = fixture.round_trip().await;
+    let stranger = Repository { password: "wrong".to_owned(), ..fixture.repository.clone() };
+    assert!(fixture.worker.check(&stranger, Subset::ALL).await.is_err());
+    assert!(fixture.stored("damaged").await.is_empty());
+
+    for directory in ["index", "keys", "config"] {
+        flip_bit(&fixture.stored(directory).await[0].1);
+        let report = check(&fixture).await;
+        assert!(report.damaged_files[0].starts_with(directory) && report.damaged_snapshots.is_empty(), "{report:?}");
+    }
+    remove(&fixture.stored("index").await[0].1);
+    assert_eq!(check(&fixture).await, CheckReport::default());
+    assert_eq!(describe(&fixture.restore(&snapshot).await.unwrap()), describe(&fixture.volume));
+
+    flip_bit(&fixture.stored("snapshots").await[0].1);
+    fixture.round_trip().await;
+    assert_eq!(check(&fixture).await.damaged_snapshots, [snapshot.id]);
+}
+
+#[tokio::test]
+async fn a_file_may_have_the_same_content_as_a_tree() {
+    let fixture = Fixture::new();
+    fixture.write("a", "{\"nodes\":[]}\n");
+    fixture.write("b", random(20 * MIB));
+    fs::create_dir(fixture.volume.join("c")).unwrap();
+    let_files_age().await;
+    let snapshot = fixture.round_trip().await;
+    fixture.worker.forget(&fixture.repository, vec![snapshot.id]).await.unwrap();
+    fs::remove_file(fixture.volume.join("b")).unwrap();
+    let snapshot = fixture.round_trip().await;
+    for _ in 0..2 {
+        // The prune may refuse, but it must not drop either of the two.
+        let pruned = fixture.worker.prune(&fixture.repository, Duration::ZERO).await;
+        assert_eq!(describe(&fixture.restore(&snapshot).await.unwrap()), describe(&fixture.volume), "{pruned:?}");
+    }
+}

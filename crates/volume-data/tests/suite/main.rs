@@ -1,0 +1,7 @@
+//! Runs jobs in the real worker process, on real files.
+
+mod backup;
+mod capture;
+mod damage;
+mod support;
+mod transfer;
