@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 /// Each crate and the workspace crates that it may depend on. Names omit the prefix `kybern-`.
@@ -12,6 +12,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &["packed"]),
     ("wire", &[]),
     ("stream", &[]),
+    ("tls", &[]),
     ("supervise", &[]),
     ("metrics", &[]),
     ("node-support", &[]),
@@ -21,18 +22,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("volume-data", &["volume-jobs"]),
     ("volume-api", &["api", "stream", "volume-jobs"]),
     ("cel", &["api"]),
+    ("settings", &["api"]),
     ("extensions", &["api", "cel"]),
-    ("raftstore", &["packed", "wire", "supervise"]),
+    ("store", &["packed", "supervise"]),
+    ("raftstore", &["wire", "supervise", "store"]),
     ("etcd", &["api", "wire", "raftstore", "etcd-snapshot", "supervise"]),
-    ("authn", &["api", "cel"]),
+    ("authn", &["api", "cel", "tls"]),
     ("rbac", &["api", "cel"]),
     ("admission", &["api"]),
-    ("client", &["api", "wire", "supervise"]),
+    ("client", &["api", "supervise", "tls"]),
     ("reconcile", &["api", "client", "supervise"]),
     ("gateway", &["api", "client"]),
-    ("ingress", &["api", "client", "gateway"]),
+    ("ingress", &["api", "client", "gateway", "tls"]),
     ("console-proxy", &["api", "client", "console"]),
-    ("node-network", &["api", "client", "wire", "node-support", "supervise"]),
+    ("node-model", &["api", "wire", "settings", "client"]),
+    ("node-network", &["api", "client", "wire", "node-support", "supervise", "node-model"]),
     (
         "apiserver",
         &[
@@ -43,12 +47,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "stream",
             "console",
             "client",
-            "raftstore",
             "authn",
             "rbac",
             "admission",
             "metrics",
             "supervise",
+            "store",
         ],
     ),
     ("controller-manager", &["api", "volume-api", "gateway", "extensions", "client", "reconcile", "supervise"]),
@@ -72,14 +76,35 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node-support",
             "metrics",
             "supervise",
+            "settings",
+            "node-model",
+            "node-settings",
         ],
     ),
     ("acme", &["api", "client", "gateway", "reconcile", "supervise"]),
+    ("node-settings", &["api", "settings", "node-model", "node-network", "node-runtime", "node-images"]),
     ("node-daemons", &["api", "client", "ingress", "node-network", "node-support", "supervise"]),
     ("node-runtime", &["api", "wire", "metrics", "node-support"]),
     ("node-volumes", &["api", "wire", "supervise", "node-support", "node-runtime", "volume-api", "volume-jobs"]),
-    ("node-images", &["api", "wire", "supervise", "node-support", "node-runtime"]),
-    ("support", &["api", "authn", "rbac", "client", "node-support", "node-agent"]),
+    ("node-images", &["api", "wire", "supervise", "node-support", "node-runtime", "settings"]),
+    ("support", &["api", "authn", "rbac", "client", "settings"]),
+    (
+        "control-plane",
+        &[
+            "api",
+            "supervise",
+            "store",
+            "authn",
+            "rbac",
+            "admission",
+            "client",
+            "reconcile",
+            "apiserver",
+            "controller-manager",
+            "scheduler",
+        ],
+    ),
+    ("simulated-nodes", &["api", "client", "node-model", "support"]),
     ("keys", &["api", "wire", "authn", "support"]),
     (
         "backup",
@@ -97,8 +122,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "keys",
         ],
     ),
-    ("manifests", &["api", "raftstore", "authn", "client", "reconcile", "node-support", "support", "rbac"]),
-    ("upgrade", &["api", "supervise", "authn", "client", "node-agent", "support"]),
+    ("manifests", &["api", "raftstore", "authn", "client", "reconcile", "node-support", "support", "rbac", "settings"]),
+    ("upgrade", &["api", "supervise", "authn", "client", "support", "node-model"]),
     ("kube-state", &["api", "metrics", "authn", "apiserver", "client"]),
     (
         "config",
@@ -112,13 +137,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "console",
             "apiserver",
             "scheduler",
-            "node-support",
             "node-network",
-            "node-agent",
             "support",
             "keys",
             "backup",
             "manifests",
+            "settings",
+            "node-settings",
         ],
     ),
     (
@@ -153,6 +178,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kube-state",
             "health",
             "config",
+            "control-plane",
         ],
     ),
     ("health", &["api", "authn", "client", "manifests", "scheduler", "upgrade"]),
@@ -177,26 +203,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "envtest",
         &[
             "api",
-            "raftstore",
             "authn",
             "rbac",
             "admission",
             "client",
-            "reconcile",
             "apiserver",
             "controller-manager",
             "support",
-            "config",
-            "scheduler",
-            "load-generators",
-            "roles",
+            "settings",
+            "store",
+            "control-plane",
+            "simulated-nodes",
         ],
     ),
     (
         "load-generators",
-        &["api", "wire", "client", "node-network", "node-agent", "node-runtime", "support", "config", "roles"],
+        &["wire", "node-network", "node-agent", "node-runtime", "support", "config", "simulated-nodes"],
     ),
-    ("testkit", &["api", "wire", "stream", "client", "apiserver", "raftstore", "authn", "rbac", "admission"]),
+    ("testkit", &["api", "wire", "stream", "client", "apiserver", "authn", "rbac", "admission", "store"]),
     ("fuzz", &[]),
     (
         "simulation",
@@ -228,6 +252,21 @@ const JSON_CRATE: &str = "json";
 
 /// Crates that any test may use.
 const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases", "prerequisites"];
+
+/// The small program, which must build on macOS and without a C++ compiler.
+const PORTABLE_PROGRAM: &str = "kybern-envtest";
+
+/// Packages that need Linux, or more than a C compiler. Those that depend on one of them need not be listed.
+const UNPORTABLE_PACKAGES: &[&str] = &[
+    "kybern-ingress",
+    "kybern-node-agent",
+    "kybern-node-support",
+    "kybern-upgrade",
+    "kybern-volume-data",
+    "rocksdb",
+    "rtnetlink",
+    "tikv-jemallocator",
+];
 
 /// Returns the output of `cargo metadata` for the workspace.
 ///
@@ -265,7 +304,26 @@ pub fn check() -> Result<()> {
     if !violations.is_empty() {
         bail!("dependencies that ALLOWED_DEPENDENCIES does not list: {}", violations.join(", "));
     }
+    if let Some(path) = path_to_unportable(&metadata, PORTABLE_PROGRAM, &mut BTreeSet::new()) {
+        bail!("{PORTABLE_PROGRAM} must build on macOS with only a C compiler, but {path}");
+    }
     Ok(())
+}
+
+/// Returns a chain of dependencies from the package `name` to one of [`UNPORTABLE_PACKAGES`]. It follows only the
+/// workspace's crates, because the metadata also lists the optional dependencies of others.
+fn path_to_unportable<'a>(metadata: &'a Value, name: &'a str, visited: &mut BTreeSet<&'a str>) -> Option<String> {
+    if UNPORTABLE_PACKAGES.contains(&name) {
+        return Some(name.to_owned());
+    }
+    if !visited.insert(name) {
+        return None;
+    }
+    let package = packages(metadata).find(|package| package["name"] == name && package["source"].is_null())?;
+    let mut dependencies = package["dependencies"].as_array()?.iter().filter(|dependency| dependency["kind"] != "dev");
+    let rest =
+        dependencies.find_map(|dependency| path_to_unportable(metadata, dependency["name"].as_str()?, visited))?;
+    Some(format!("{name} -> {rest}"))
 }
 
 fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, is_dev_dependency: bool) -> bool {
@@ -299,9 +357,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn indirect_unportable_dependencies_are_found_except_in_tests() {
+        let metadata = serde_json::json!({"packages": [
+            {"name": "a", "dependencies": [{"name": "b"}, {"name": "c"}]},
+            {"name": "b", "dependencies": [{"name": "c", "kind": "dev"}]},
+            {"name": "c", "dependencies": [{"name": "rocksdb"}]},
+        ]});
+        let path = |name| path_to_unportable(&metadata, name, &mut BTreeSet::new());
+        assert_eq!((path("a").as_deref(), path("b")), (Some("a -> c -> rocksdb"), None));
+    }
+
+    #[test]
     fn only_listed_dependencies_are_allowed() {
         let table: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
-        assert!(is_allowed(&table, "apiserver", "raftstore", false));
+        assert!(is_allowed(&table, "apiserver", "store", false));
         assert!(!is_allowed(&table, "scheduler", "raftstore", false));
         assert!(!is_allowed(&table, "api", "client", false));
         assert!(is_allowed(&table, "scheduler", "testkit", true));

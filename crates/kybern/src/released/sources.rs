@@ -64,8 +64,16 @@ fn released_metrics_are_in_the_source() {
 
 #[test]
 fn released_event_reasons_are_in_the_source() {
-    let code =
-        code_of(&["api", "apiserver", "controller-manager", "node-agent", "node-images", "reconcile", "scheduler"]);
+    let code = code_of(&[
+        "api",
+        "apiserver",
+        "controller-manager",
+        "node-agent",
+        "node-images",
+        "node-model",
+        "reconcile",
+        "scheduler",
+    ]);
     let reasons = include_str!("event_reasons.txt").lines().filter(|line| !line.starts_with('#'));
     let missing: Vec<&str> = reasons.filter(|reason| !has_literal(&code, reason)).collect();
     assert!(missing.is_empty(), "alerts select events by these reasons: {missing:?}");
