@@ -189,7 +189,7 @@ impl Controller {
     fn enqueue_affected_keys(&self, key_fn: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
         let revision = delta.new.as_ref().map_or(UNKNOWN_REVISION, |item| item.object.revision);
-        match catch_unwind(AssertUnwindSafe(|| key_fn(delta, &View::new(Arc::clone(&self.sources))))) {
+        match catch_unwind(AssertUnwindSafe(|| affected_keys(key_fn, delta, &View::new(Arc::clone(&self.sources))))) {
             Ok(keys) => keys.into_iter().for_each(|key| self.queue.add_for_change(key, revision)),
             Err(panic) => {
                 let object = delta.latest().map(|item| item.object.metadata.key()).unwrap_or_default();
@@ -318,6 +318,17 @@ impl Controller {
                 WorkResult::Failed(revisions)
             }
         }
+    }
+}
+
+/// Maps a change to keys. After a relist, an object that was deleted and created again looks like an update.
+fn affected_keys(key_fn: &KeyFn, delta: &Delta, view: &View) -> Vec<Key> {
+    match (&delta.old, &delta.new) {
+        (Some(old), Some(new)) if old.object.metadata.uid != new.object.metadata.uid => {
+            let parts = [Delta { old: Some(old.clone()), new: None }, Delta { old: None, new: Some(new.clone()) }];
+            parts.iter().flat_map(|part| key_fn(part, view)).collect()
+        }
+        _ => key_fn(delta, view),
     }
 }
 

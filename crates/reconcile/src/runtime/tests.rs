@@ -227,3 +227,16 @@ async fn the_changes_during_a_batch_period_share_one_plan() {
     }
     assert_eq!([object_counts.recv().await, object_counts.recv().await], [Some(1), Some(4)]);
 }
+
+#[test]
+fn a_replaced_object_is_a_deletion_and_a_creation() {
+    let [old, new] = ["a", "b"].map(|uid| {
+        let object = kybern_client::codec::parse_object(json!({"metadata": {"uid": uid}}).to_string().as_bytes());
+        Some(kybern_client::store::Item { object: object.expect("an object"), extract: None })
+    });
+    let watch = Watch::mapped::<ConfigMap>(|delta, _| {
+        Vec::from_iter(delta.latest().map(|item| Key::new("", item.object.metadata.uid.clone())))
+    });
+    let keys = affected_keys(&watch.keys, &Delta { old, new }, &View::new(Arc::default()));
+    assert_eq!(keys, [Key::new("", "a"), Key::new("", "b")]);
+}

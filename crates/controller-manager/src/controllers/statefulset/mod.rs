@@ -80,8 +80,7 @@ fn pod_watch() -> Watch {
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(metadata) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
     let Some((prefix, ordinal)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };
-    let is_update =
-        delta.old.as_ref().zip(delta.new.as_ref()).is_some_and(|(old, _)| old.object.metadata.uid == metadata.uid);
+    let is_update = delta.old.is_some() && delta.new.is_some();
     let sets = view.of::<StatefulSet>().in_namespace(&metadata.namespace);
     sets.filter(|i| prefix.strip_suffix(i.object.metadata.name.as_str()).is_some_and(|r| r.ends_with('-')))
         .map(Key::of)
