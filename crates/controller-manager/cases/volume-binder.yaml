@@ -298,3 +298,9 @@ cases:
     with: {PersistentVolumeClaim data: {spec: {volumeName: v}}}
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {}, status: {phase: Available}}]
     want: [{event: "Warning VolumeMismatch: Cannot bind to requested volume \"v\": the volume is marked for deletion \"v\""}]
+  - name: a volume is not recycled while a pod uses it
+    key: volume v
+    objects:
+      - {kind: PersistentVolume, metadata: {name: v}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: gone, uid: gone}}, status: {phase: Released}}
+      - {kind: Pod, metadata: {name: user, namespace: shop}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: gone}}]}, status: {phase: Running}}
+    want: [{event: "Normal VolumeFailedRecycle: Volume is used by pods: shop/user"}, {requeue: 15}]

@@ -5,8 +5,10 @@ use super::extracts::VolumeExtract;
 use super::merge_patch;
 use super::volumes::{mark_failed, unbind};
 use crate::extracts::{Phase, PodExtract};
+use crate::indexes::PODS_BY_CLAIM;
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, NodeAffinity, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume, VolumeMount,
+    Affinity, Container, NodeAffinity, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, PodSpec,
+    Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::store::Item;
@@ -33,6 +35,8 @@ const MIN_TIMEOUT_SECONDS: i64 = 300;
 const TIMEOUT_SECONDS_PER_GIB: i64 = 30;
 /// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+/// Interval at which a volume that a pod still uses is checked again.
+const USE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 const FAILED_RECYCLE: &str = "VolumeFailedRecycle";
 
@@ -52,6 +56,16 @@ pub(super) fn plan(
     let is_new_failure = volume.phase != "Failed";
     let Some(pod) = context.view.get::<Pod>(NAMESPACE, &format!("{POD_NAME_PREFIX}{}", item.object.metadata.name))
     else {
+        if let Some(user) = remaining_user(context, volume) {
+            plan.add_event(EventRecord {
+                involved_object: reference::<PersistentVolume>(&item.object),
+                warning: false,
+                reason: FAILED_RECYCLE.into(),
+                message: format!("Volume is used by pods: {user}"),
+            });
+            plan.requeue_after(USE_CHECK_INTERVAL);
+            return Ok(());
+        }
         match recycler_pod(&decode(item)?, volume.size, claim_uid) {
             Some(pod) => {
                 // The view may be stale. This empty patch fails if the volume has changed.
@@ -137,4 +151,16 @@ fn recycler_pod(volume: &PersistentVolume, size_bytes: i64, claim_uid: &str) -> 
         }),
         status: None,
     })
+}
+
+/// Returns a pod that still uses the volume, which happens if someone has removed the claim's finalizer. If a new claim
+/// has the same name, the pods are taken to use that one.
+fn remaining_user(context: &PlanContext<'_>, volume: &VolumeExtract) -> Option<String> {
+    let (claim, _) = volume.claim.as_ref()?;
+    if context.view.of::<PersistentVolumeClaim>().get(claim).is_some() {
+        return None;
+    }
+    let mut pods = context.view.of::<Pod>().lookup(PODS_BY_CLAIM, Some(claim.namespace.as_str()), &claim.name);
+    let user = pods.find(|pod| pod.extract::<PodExtract>().is_some_and(|extract| !extract.phase.is_terminal()))?;
+    Some(user.object.metadata.key())
 }
