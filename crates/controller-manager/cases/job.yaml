@@ -605,3 +605,8 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: [{patch: pods shop a, with: {metadata: {finalizers: []}}}]
+  - name: a terminating orphan loses its finalizer, because no job adopts it
+    key: pod shop/a
+    objects:
+      - {kind: Pod, metadata: {name: a, namespace: shop, labels: {job: work}, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {}}
+    want: [{patch: pods shop a, with: {metadata: {finalizers: []}}}]

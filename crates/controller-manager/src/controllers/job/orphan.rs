@@ -3,7 +3,6 @@
 use super::pods::TRACKING_FINALIZER;
 use super::spec::JobSpecView;
 use super::{outcome, tracking};
-use crate::controller_refs::keys_selecting;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::store::Item;
@@ -26,13 +25,12 @@ pub(super) fn orphan_key(pod: &Item) -> Option<Key> {
     is_tracked.then(|| Key { kind: POD_KEY_KIND.into(), ..Key::of(pod) })
 }
 
-/// Returns true if the pod's Job is not in the cache or, for a pod without a controller, if no Job can adopt it.
+/// Returns true if the pod's Job is not in the cache, or the pod has no controller. An adoption adds the
+/// finalizer again.
 pub(super) fn is_orphan(pod: &Item, view: &View) -> bool {
     let metadata = &pod.object.metadata;
     match metadata.controller() {
-        None => !keys_selecting::<Job>(view, &pod.object).iter().any(|key| {
-            view.get::<Job>(&key.namespace, &key.name).is_some_and(|j| j.object.metadata.deletion_timestamp.is_none())
-        }),
+        None => true,
         Some(owner) if owner.kind != "Job" || !owner.api_version.starts_with("batch/") => false,
         Some(owner) => {
             view.get::<Job>(&metadata.namespace, &owner.name).is_none_or(|j| j.object.metadata.uid != owner.uid)
