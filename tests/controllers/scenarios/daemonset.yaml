@@ -80,3 +80,13 @@
     - create DaemonSet agent: {pod.containers.0.resources.requests.cpu: "9"}
     - delete Node n1
     - set DaemonSet agent: {spec.minReadySeconds: 1}
+- name: with surge, a terminating pod is replaced at once
+  steps:
+    - create DaemonSet agent: {spec.updateStrategy.rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
+    - set Pod agent-*: {state: stuck}
+    - delete Pod agent-*
+- name: OnDelete allows no surge
+  steps:
+    - create DaemonSet agent: {spec.updateStrategy: {type: OnDelete, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}}
+    - set Pod agent-*: {state: stuck}
+    - delete Pod agent-*

@@ -191,7 +191,7 @@ impl<'a> DaemonSetSync<'a> {
     }
     /// Returns the number of nodes that may have two pods during an update. Percentages are rounded up.
     fn max_surge(&self) -> i32 {
-        let surge = self.rolling_update().and_then(|r| r.max_surge.as_ref());
+        let surge = self.rolling_update().filter(|_| self.uses_rolling_update()).and_then(|r| r.max_surge.as_ref());
         surge.map_or(0, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up))
     }
     /// Returns the number of nodes that may be without an available pod. Returns 1 if `maxUnavailable` and `maxSurge`

@@ -86,7 +86,8 @@ impl<'a> DaemonSetSync<'a> {
             // deleted by the pod garbage collector.
             changes.pods_to_delete =
                 node.pods.iter().copied().filter(|p| p.extract.node.is_empty() && !p.is_deleting()).collect();
-        } else if node.should_run && node.pods.is_empty() {
+        } else if node.should_run && node.pods.iter().all(|pod| pod.is_deleting() && self.max_surge() > 0) {
+            // If a node may have two pods, the new one does not wait for one that is terminating.
             changes.should_create_pod = true;
         } else if node.should_continue {
             self.plan_existing_pods(node, &mut changes)?;
