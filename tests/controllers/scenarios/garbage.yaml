@@ -103,3 +103,9 @@
     - set CustomResourceDefinition widgets: {finalizers: null}
     - create Deployment delay: {replicas: 1, spec.minReadySeconds: 2}
     - await Deployment delay NewReplicaSetAvailable
+- name: foreground deletion ends when a dependent from another scope is gone
+  steps:
+    - create ConfigMap a
+    - create ClusterRole b: {owners: [$owner ConfigMap a]}
+    - delete ConfigMap a: {propagationPolicy: Foreground}
+    - delete ClusterRole b

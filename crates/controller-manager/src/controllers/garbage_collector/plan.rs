@@ -17,6 +17,7 @@ use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, Precondition};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
+use std::time::Duration;
 
 /// The resources whose deletion takes volumes or other objects with it, and is therefore reported in an event.
 const DATA_RESOURCES: [(&str, &str); 4] = [
@@ -166,6 +167,11 @@ fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Result<Pla
         };
         if !dependents.iter().any(|(_, i)| blocks_deletion(i)) {
             plan.add_action(remove_finalizer(resource, &item.object, FOREGROUND_FINALIZER));
+        } else if !metadata.namespace.is_empty()
+            && dependents.iter().any(|(_, i)| i.object.metadata.namespace != metadata.namespace)
+        {
+            // Such a reference does not tell where its owner is, so the dependent's deletion cannot queue the owner.
+            plan.requeue_after(Duration::from_secs(5));
         }
     }
     Ok(plan)
