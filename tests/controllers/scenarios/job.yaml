@@ -110,3 +110,25 @@
   steps:
     - create Job work: {image: exit-0, spec.ttlSecondsAfterFinished: 0}
     - await deleted Job work
+- name: a Job without completions to reach is complete at once
+  steps:
+    - create Job work: {spec.completions: 0}
+    - create Job suspended: {spec.completions: 0, spec.suspend: true}
+- name: a failure policy fails one index at once
+  steps:
+    - create Job work:
+        spec: {completionMode: Indexed, completions: 2, parallelism: 2, backoffLimitPerIndex: 3}
+        spec.podFailurePolicy.rules: [{action: FailIndex, onExitCodes: {operator: NotIn, values: [1]}}]
+    - set Pod work-0-*: {state: exit-2}
+    - set Pod work-1-*: {state: exit-0}
+- name: a success policy outlasts a failed index
+  steps:
+    - create Job work:
+        spec: {completionMode: Indexed, completions: 3, parallelism: 3, backoffLimitPerIndex: 0}
+        spec.successPolicy.rules: [{succeededIndexes: 0-2, succeededCount: 1}]
+    - set Pod work-0-*: {state: exit-1}
+    - set Pod work-1-*: {state: exit-0}
+- name: restarts count towards the backoff limit
+  steps:
+    - create Job work: {pod.restartPolicy: OnFailure, spec.backoffLimit: 2}
+    - status Pod work-*: {containerStatuses: [{name: main, restartCount: 2, image: v1, imageID: "", ready: true}]}

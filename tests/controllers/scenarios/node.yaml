@@ -98,3 +98,11 @@
   steps:
     - create Node a
     - create Node b: {spec.podCIDR: 10.42.255.0/25, spec.podCIDRs: [10.42.255.0/25]}
+- name: a terminating pod on a node that is out of service is collected
+  slow: true
+  steps:
+    - create Pod a: {state: stuck}
+    - set Node n1: {state: silent}
+    - and status Node n1: {conditions: [{type: Ready, status: "False"}]}
+    - and set Node n1: {spec.taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}
+    - await deleted Pod a

@@ -157,3 +157,27 @@
         spec.volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]
     - set PersistentVolumeClaim data-db-1: {owners: null}
     - delete StatefulSet db
+- name: the partition counts from the start ordinal
+  steps:
+    - create StatefulSet db: {spec.ordinals.start: 2, spec.updateStrategy.rollingUpdate.partition: 2}
+    - set StatefulSet db: {image: v2}
+- name: a parallel rollback replaces the broken pod
+  steps:
+    - create StatefulSet db: {spec.podManagementPolicy: Parallel}
+    - set StatefulSet db: {image: broken}
+    - set StatefulSet db: {image: v1}
+- name: scaling down waits if two of the surplus pods are unhealthy
+  steps:
+    - create StatefulSet db
+    - set Pod db-1: {state: broken}
+    - set Pod db-2: {state: broken}
+    - set StatefulSet db: {replicas: 1}
+    - set Pod db-1: {state: null}
+- name: a higher start ordinal deletes the claims below it
+  steps:
+    - create StatefulSet db:
+        replicas: 1
+        pod.nodeName: $id-n1
+        retention: {whenScaled: Delete}
+        spec.volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]
+    - set StatefulSet db: {spec.ordinals.start: 1}

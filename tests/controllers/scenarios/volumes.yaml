@@ -107,3 +107,16 @@
     - create PersistentVolume a: {spec.nfs: null, spec.csi: {driver: example.com, volumeHandle: $id}}
     - create PersistentVolumeClaim a
     - set PersistentVolumeClaim a: {spec.resources.requests.storage: 2Gi}
+- name: a released volume can be bound again without its reference
+  steps:
+    - create PersistentVolume a
+    - create PersistentVolumeClaim old
+    - delete PersistentVolumeClaim old
+    - create PersistentVolumeClaim new: {spec.volumeName: $id-a}
+    - set PersistentVolume a: {spec.claimRef: null}
+- name: a volume that is given to another claim leaves the first one lost
+  steps:
+    - create PersistentVolume a
+    - create PersistentVolumeClaim a
+    - create PersistentVolumeClaim b
+    - set PersistentVolume a: {spec.claimRef: {name: b, uid: $uid PersistentVolumeClaim b}}
