@@ -20,6 +20,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("etcd-snapshot", &[]),
     ("volume-jobs", &[]),
     ("volume-data", &["volume-jobs"]),
+    (
+        "volume-manager",
+        &[
+            "api",
+            "wire",
+            "stream",
+            "supervise",
+            "authn",
+            "client",
+            "reconcile",
+            "apiserver",
+            "backup",
+            "volume-api",
+            "volume-jobs",
+        ],
+    ),
     ("volume-api", &["api", "stream", "volume-jobs"]),
     ("cel", &["api"]),
     ("settings", &["api"]),
@@ -149,6 +165,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "roles",
         &[
+            "volume-api",
+            "volume-manager",
             "api",
             "extensions",
             "wire",

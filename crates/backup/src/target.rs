@@ -6,6 +6,7 @@ use crate::snapshot::s3::{Bucket, S3Config, is_snapshot_name};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
+use kybern_api::cron::Schedule;
 use kybern_volume_jobs::{DirectoryStorage, Storage};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -14,6 +15,17 @@ use tokio::task::spawn_blocking;
 
 /// The folder for snapshots of the cluster's objects.
 const SNAPSHOTS: &str = "snapshots";
+
+/// The settings for the backups of volumes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// The target.
+    pub target: TargetConfig,
+    /// The schedule, in UTC. Without one, only requested backups run.
+    pub schedule: Option<Schedule>,
+    /// The number of a volume's newest backups to keep, and of days for which one is kept.
+    pub keep: usize,
+}
 
 /// The address of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,14 +64,19 @@ impl Target {
     /// # Errors
     /// Fails if the S3 configuration is invalid.
     pub fn new(config: TargetConfig) -> Result<Self> {
-        Ok(Self(match config {
-            TargetConfig::Directory(root) => Backend::Directory(root.clone(), DirectoryStorage::new(root)),
-            TargetConfig::S3(config) => Backend::S3 {
-                files: Box::new(Bucket::new(S3Config::clone(&config))?),
-                snapshots: Box::new(Bucket::new(config.in_folder(SNAPSHOTS))?),
-                config,
-            },
-        }))
+        match config {
+            TargetConfig::Directory(root) => Ok(Self(Backend::Directory(root.clone(), DirectoryStorage::new(root)))),
+            TargetConfig::S3(config) => Self::in_bucket(*config, SNAPSHOTS),
+        }
+    }
+
+    /// Creates a client for a bucket with its snapshots in a subfolder, which may be empty.
+    ///
+    /// # Errors
+    /// Fails if the configuration is invalid.
+    pub fn in_bucket(config: S3Config, snapshot_folder: &str) -> Result<Self> {
+        let snapshots = Box::new(Bucket::new(config.in_folder(snapshot_folder))?);
+        Ok(Self(Backend::S3 { files: Box::new(Bucket::new(config.clone())?), snapshots, config: Box::new(config) }))
     }
 
     /// Returns the snapshots of objects, newest first.
@@ -146,6 +163,15 @@ impl Target {
                 Ok(storage)
             }
             Backend::S3 { files, .. } => Ok(&**files),
+        }
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Backend::Directory(root, _) => write!(f, "{}", root.display()),
+            Backend::S3 { .. } => f.write_str("S3"),
         }
     }
 }

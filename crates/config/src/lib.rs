@@ -109,6 +109,8 @@ pub struct ServerConfig {
     pub audit: Option<(Policy, LogSettings)>,
     /// Settings for scheduled snapshots, or `None` if they are turned off.
     pub snapshots: Option<SnapshotConfig>,
+    /// Settings for the backups of volumes, or `None` if there is no target.
+    pub backups: Option<kybern_backup::target::BackupConfig>,
     /// Disabled components.
     pub disabled_components: Vec<Component>,
     /// Names of the disabled files in the manifests directory.
@@ -231,6 +233,7 @@ impl ServerConfig {
             bail!("--audit-webhook-config-file: needs the audit log; remove --audit-log-path none");
         }
         let snapshots = snapshots::resolve(&args, &data_dir)?;
+        let backups = snapshots::resolve_backups(&args, snapshots.as_ref())?;
         let election_timing = election_timing::resolve(&args)?;
         let has_manifest = |name: &str| kybern_manifests::has_manifest(&data_dir, name);
         let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
@@ -267,6 +270,7 @@ impl ServerConfig {
             encryption_provider: args.encryption_provider_config.as_deref().map(encryption::read).transpose()?,
             audit,
             snapshots,
+            backups,
             disabled_components: disabled_server_components(&disable, &data_dir)?,
             disabled_manifests,
             console,

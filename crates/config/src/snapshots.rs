@@ -1,10 +1,11 @@
-//! Settings for scheduled snapshots.
+//! Settings for scheduled snapshots and the backups of volumes.
 
 use crate::cli::ServerArgs;
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_api::cron::Schedule;
 use kybern_backup::snapshot::directory;
 use kybern_backup::snapshot::s3::S3Config;
+use kybern_backup::target::{BackupConfig, TargetConfig};
 use kybern_support::defaults;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +20,8 @@ pub struct SnapshotConfig {
     pub dir: PathBuf,
     /// The bucket that scheduled snapshots are copied to.
     pub s3: Option<S3Config>,
+    /// The backup target, which gets copies too.
+    pub target: Option<TargetConfig>,
 }
 
 /// Returns the settings, or None if the schedule is `none`.
@@ -36,7 +39,18 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<Snaps
     let schedule = Schedule::parse(schedule).map_err(|error| anyhow!("--snapshot-schedule {schedule}: {error}"))?;
     let s3 = args.snapshot_s3_config.as_deref().map(S3Config::read).transpose().context("--snapshot-s3-config")?;
     let dir = args.snapshot_dir.clone().unwrap_or_else(|| data_dir.join(directory::DEFAULT_DIR_NAME));
-    Ok(Some(SnapshotConfig { schedule, keep, dir, s3 }))
+    Ok(Some(SnapshotConfig { schedule, keep, dir, s3, target: target(args)? }))
+}
+
+/// Returns the settings for volumes, or None if there is no target. `snapshots` is the result of [`resolve`].
+pub(super) fn resolve_backups(args: &ServerArgs, snapshots: Option<&SnapshotConfig>) -> Result<Option<BackupConfig>> {
+    let keep = usize::try_from(args.snapshot_retention.unwrap_or(defaults::SNAPSHOT_RETENTION))?;
+    let schedule = snapshots.map(|config| config.schedule.clone());
+    Ok(target(args)?.map(|target| BackupConfig { target, schedule, keep }))
+}
+
+fn target(args: &ServerArgs) -> Result<Option<TargetConfig>> {
+    args.backup_target.as_deref().map(TargetConfig::parse).transpose().context("--backup-target")
 }
 
 #[cfg(test)]
@@ -53,13 +67,31 @@ mod tests {
             )
         };
         let default = resolve_with(None, None).unwrap().unwrap();
-        let expected =
-            SnapshotConfig { schedule: Schedule::Every(43_200), keep: 5, dir: "/data/snapshots".into(), s3: None };
+        let expected = SnapshotConfig {
+            schedule: Schedule::Every(43_200),
+            keep: 5,
+            dir: "/data/snapshots".into(),
+            s3: None,
+            target: None,
+        };
         assert_eq!(default, expected);
         assert!(resolve_with(Some("0 3 * * *"), Some(1)).unwrap().is_some());
         assert_eq!(resolve_with(Some("none"), None).unwrap(), None);
         assert!(resolve_with(Some("daily"), None).unwrap_err().to_string().starts_with("--snapshot-schedule daily: "));
         assert!(resolve_with(None, Some(0)).unwrap_err().to_string().contains("at least 1"));
+    }
+
+    #[test]
+    fn volumes_are_backed_up_only_with_a_valid_target() {
+        let resolve_with = |target: Option<&str>| {
+            resolve_backups(&ServerArgs { backup_target: target.map(str::to_owned), ..ServerArgs::default() }, None)
+        };
+        assert_eq!(resolve_with(None).unwrap(), None);
+        assert_eq!(resolve_with(Some("/nas")).unwrap().unwrap().target, TargetConfig::Directory("/nas".into()));
+        for target in ["", "nas", "s3://key:xyzzy@bucket"] {
+            let error = format!("{:#}", resolve_with(Some(target)).unwrap_err());
+            assert!(error.starts_with("--backup-target: must be") && !error.contains("xyzzy"), "{error}");
+        }
     }
 
     #[test]

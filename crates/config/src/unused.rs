@@ -8,11 +8,12 @@ use serde::Serialize;
 use std::path::Path;
 
 /// Prefixes of the keys that configure the API, which a witness does not serve.
-const API_KEYS: [&str; 11] = [
+const API_KEYS: [&str; 12] = [
     "admission-",
     "audit-",
     "authentication-",
     "authorization-",
+    "backup-",
     "console",
     "disable",
     "enable-",
@@ -30,15 +31,15 @@ const SERVER_COMPONENTS: [&str; 6] =
 pub(super) fn server_warnings(args: &ServerArgs, file: &ConfigFile, path: &Path) -> Result<Vec<String>> {
     let keys = set_keys(args)?;
     let is_audit_off = args.audit_log_path.as_deref() == Some(Path::new("none"));
+    let snapshot_keys: &[&str] = match args.backup_target {
+        Some(_) => &["snapshot-dir", "snapshot-s3-"],
+        None => &["snapshot-dir", "snapshot-retention", "snapshot-s3-"],
+    };
     let rules: [(bool, &[&str], &str); 7] = [
         (args.witness, &API_KEYS, "a witness serves no API"),
         (args.server.is_some(), &["agent-token"], "only the first server creates this token"),
         (is_audit_off, &["audit-policy-", "audit-log-max"], "the audit log is off"),
-        (
-            args.snapshot_schedule.as_deref() == Some("none"),
-            &["snapshot-dir", "snapshot-retention", "snapshot-s3-"],
-            "scheduled snapshots are off",
-        ),
+        (args.snapshot_schedule.as_deref() == Some("none"), snapshot_keys, "scheduled snapshots are off"),
         (
             args.authentication_token_webhook_config_file.is_none(),
             &["authentication-token-webhook-cache-"],

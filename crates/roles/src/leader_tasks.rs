@@ -46,6 +46,7 @@ pub(super) struct LeaderTasks {
     pub(super) service_cidr: ClusterCidrs,
     /// The settings of the scheduler, which is restarted when they change.
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
+    pub(super) backups: super::volumes::BackupSettings,
     pub(super) tokens: Vec<(Role, JoinToken)>,
     /// Disabled components.
     pub(super) disabled_components: Vec<Component>,
@@ -59,6 +60,7 @@ pub(super) struct LeaderMetrics {
     controllers: ControllerMetrics,
     scheduler: SchedulerMetrics,
     requests: RequestMetrics,
+    volumes: kybern_volume_manager::VolumeMetrics,
 }
 
 impl LeaderMetrics {
@@ -66,6 +68,7 @@ impl LeaderMetrics {
         self.controllers.register(registry);
         self.scheduler.register(registry);
         self.requests.register(registry);
+        registry.register_collector(Box::new(self.volumes.clone()));
     }
 }
 
@@ -93,6 +96,10 @@ impl LeaderTasks {
                         (tasks.ensure_built_in_crds(term), tasks.withdraw_disabled_components(term));
                     cancel.run_until_cancelled(futures::future::join(crds, withdrawal)).await;
                 }
+            }),
+            self.spawn("volume-manager", &cancel, move |tasks, cancel| async move {
+                let run = super::volumes::manage(tasks.api, tasks.clock, tasks.backups, tasks.metrics.volumes, term);
+                cancel.run_until_cancelled(run).await;
             }),
             self.spawn("join-tokens", &cancel, move |tasks, cancel| {
                 let writer = Writer::new(Arc::new(tasks.api.loopback_transport()), join_tokens::FIELD_MANAGER, term);

@@ -32,6 +32,7 @@ mod test_server;
 mod unit;
 mod upgrade_handler;
 mod vip;
+mod volumes;
 mod witness;
 
 use kybern_api::net::ClusterCidrs;

@@ -7,6 +7,7 @@ use super::server::certificate_config;
 use super::snapshots::{SnapshotScheduler, SnapshotSource};
 use anyhow::Result;
 use kybern_api::zpages::SharedFlags;
+use kybern_backup::target::BackupConfig;
 use kybern_client::transport::Transport;
 use kybern_config::cli::ServerArgs;
 use kybern_config::{ServerConfig, SnapshotConfig};
@@ -23,6 +24,8 @@ pub(super) struct LiveSettings {
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
     /// The settings for scheduled snapshots. None if they are turned off.
     pub(super) snapshots: watch::Receiver<Option<SnapshotConfig>>,
+    /// The settings for the backups of volumes.
+    pub(super) backups: super::volumes::BackupSettings,
     /// All settings in use, for `/flagz`.
     pub(super) flags: SharedFlags,
 }
@@ -41,6 +44,7 @@ struct ReloadTargets {
     sans: Vec<String>,
     scheduler: watch::Sender<kybern_scheduler::Settings>,
     snapshots: watch::Sender<Option<SnapshotConfig>>,
+    backups: watch::Sender<Option<BackupConfig>>,
 }
 
 impl SettingsUpdater {
@@ -60,6 +64,7 @@ impl SettingsUpdater {
             sans: config.sans.clone(),
             scheduler: watch::Sender::new(config.scheduler.clone()),
             snapshots: watch::Sender::new(config.snapshots.clone()),
+            backups: watch::Sender::new(config.backups.clone()),
         };
         Self { args, reloader, targets }
     }
@@ -69,6 +74,7 @@ impl SettingsUpdater {
         LiveSettings {
             scheduler: self.targets.scheduler.subscribe(),
             snapshots: self.targets.snapshots.subscribe(),
+            backups: self.targets.backups.subscribe(),
             flags: self.reloader.flags.clone(),
         }
     }
@@ -91,6 +97,7 @@ impl ReloadTargets {
         self.log_level.set_debug(config.telemetry.debug);
         send_if_changed(&self.scheduler, config.scheduler);
         send_if_changed(&self.snapshots, config.snapshots);
+        send_if_changed(&self.backups, config.backups);
         Ok(())
     }
 }

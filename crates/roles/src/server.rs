@@ -11,6 +11,7 @@ use super::overview::{self, OverviewHandler};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
 use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
+use super::volumes::VolumeHandler;
 use super::{bootstrap, external, process_metrics, startup, supervise, vip, witness};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
@@ -187,9 +188,16 @@ impl Server {
         let snapshot_settings = live_settings.snapshots.clone();
         let overview_handler =
             Arc::new(OverviewHandler::new(source.clone(), snapshot_settings, last_snapshot_time.clone()));
+        let volume_handler = Arc::new(VolumeHandler {
+            source: source.clone(),
+            settings: live_settings.backups.clone(),
+            snapshot_dir: config.data_dir.join(kybern_backup::snapshot::directory::DEFAULT_DIR_NAME),
+            api: std::sync::OnceLock::new(),
+        });
         let handlers: Vec<(&str, Arc<dyn PathHandler>)> = vec![
             (SERVER_BUNDLE_PATH, join_handler.clone()),
             (overview::PATH, overview_handler.clone()),
+            (kybern_volume_api::request::PATH, volume_handler.clone()),
             (members::PATH, Arc::new(ServersHandler::new(&store))),
             (snapshots::SNAPSHOT_API_PATH, Arc::new(SnapshotHandler(source.clone()))),
             (kybern_upgrade::PATH, upgrade_handler.clone()),
@@ -202,6 +210,7 @@ impl Server {
         let transport: Arc<dyn Transport> = Arc::new(api.loopback_transport());
         join_handler.set_api(&transport);
         overview_handler.set_api(&api);
+        volume_handler.api.set(api.downgrade()).ok();
         Ok(Self {
             config,
             cert_manager,
@@ -270,6 +279,7 @@ impl Server {
             cluster_cidr: config.cluster_cidr,
             service_cidr: config.service_cidr,
             scheduler: self.live_settings.scheduler.clone(),
+            backups: self.live_settings.backups.clone(),
             tokens: if creates_cluster { configured_tokens(config, &self.cert_manager.keys())? } else { Vec::new() },
             disabled_components: config.disabled_components.clone(),
             metrics: self.leader_metrics.clone(),

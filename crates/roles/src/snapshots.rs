@@ -16,14 +16,15 @@ use kybern_backup::snapshot::directory::{self, SCHEDULED_PREFIX, SnapshotEntry, 
 use kybern_backup::snapshot::format::{self, EncodedSnapshot, Header};
 use kybern_backup::snapshot::recovery_key;
 use kybern_backup::snapshot::retention::SnapshotOwner;
-use kybern_backup::snapshot::s3::Bucket;
 use kybern_backup::snapshot::secret::FileKey;
+use kybern_backup::target::Target;
 use kybern_client::transport::Transport;
 use kybern_config::SnapshotConfig;
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::{Error as StoreError, Store};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -70,6 +71,30 @@ impl SnapshotSource {
         };
         format::encode(&header, key, keys, snapshot)
     }
+
+    /// Saves a snapshot in `dir`, encrypted with the recovery key. Its name begins with `prefix`.
+    pub(super) async fn save(
+        &self,
+        api: &dyn Transport,
+        dir: PathBuf,
+        prefix: String,
+        stop: CancellationToken,
+    ) -> Result<(PathBuf, Header)> {
+        let key = recovery_key::get_or_create_secret(api).await?.new_file_key()?;
+        let pieces = self.create(&key).await?;
+        let save_task = tokio::task::spawn_blocking(move || {
+            directory::create(&dir)?;
+            let mut file = UnfinishedSnapshot::create(&dir, directory::spare_space(&dir)?)?;
+            for piece in pieces {
+                if stop.is_cancelled() {
+                    bail!("the server is stopping");
+                }
+                file.write(&piece?)?;
+            }
+            file.finish(|header| directory::new_file_name(&prefix, header))
+        });
+        save_task.await.context("the snapshot was not completed")?
+    }
 }
 
 /// Sends snapshots to administrators.
@@ -100,18 +125,17 @@ impl PathHandler for SnapshotHandler {
     }
 }
 
-/// Saves scheduled snapshots in a directory on this server, and copies them to an S3 bucket if one is configured.
+/// Saves scheduled snapshots in a directory on this server, and copies them to an S3 bucket and the backup target.
 pub(super) struct SnapshotScheduler {
     source: Arc<SnapshotSource>,
     api: Arc<dyn Transport>,
     config: SnapshotConfig,
-    bucket: Option<Bucket>,
+    /// The receivers of copies. Each is notified after a snapshot.
+    targets: Vec<(Target, Notify)>,
     /// Identifies which scheduled snapshots belong to this server.
     owner: SnapshotOwner,
     /// The metric for the time of the last snapshot, as a Unix timestamp in seconds.
     last_snapshot_time: Gauge,
-    /// Notified after each snapshot.
-    snapshot_saved: Notify,
 }
 
 /// Registers the gauge for the time of the last scheduled snapshot.
@@ -133,24 +157,18 @@ impl SnapshotScheduler {
         config: SnapshotConfig,
         last_snapshot_time: Gauge,
     ) -> Result<Self> {
-        let bucket = config.s3.clone().map(Bucket::new).transpose()?;
+        let bucket = config.s3.clone().map(|s3| Target::in_bucket(s3, "")).transpose()?;
+        let target = config.target.clone().map(Target::new).transpose()?;
+        let targets = bucket.into_iter().chain(target).map(|target| (target, Notify::new())).collect();
         let cluster = source.store.upgrade().ok_or(StoreError::Stopped)?.cluster().to_owned();
         let owner = SnapshotOwner { cluster, server: source.server.clone() };
-        Ok(Self { source, api, config, bucket, owner, last_snapshot_time, snapshot_saved: Notify::new() })
+        Ok(Self { source, api, config, targets, owner, last_snapshot_time })
     }
 
     /// Runs until `stop` is cancelled.
     pub(super) async fn run(self, stop: CancellationToken) {
-        let copy_to_bucket = async {
-            match &self.bucket {
-                Some(bucket) => self.keep_bucket_in_sync(bucket).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = self.save_on_schedule(&stop) => {}
-            () = copy_to_bucket => {}
-        }
+        let copies: Vec<_> = self.targets.iter().map(|(target, saved)| self.keep_in_sync(target, saved)).collect();
+        tokio::join!(self.save_on_schedule(&stop), stop.run_until_cancelled(futures::future::join_all(copies)));
     }
 
     async fn save_on_schedule(&self, stop: &CancellationToken) {
@@ -174,7 +192,7 @@ impl SnapshotScheduler {
             }
             not_before = Instant::now() + if result.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
             match result {
-                Ok(()) => self.snapshot_saved.notify_one(),
+                Ok(()) => self.targets.iter().for_each(|(_, saved)| saved.notify_one()),
                 Err(error) => {
                     tracing::warn!("cannot save the scheduled snapshot, retrying in ten minutes: {error:#}");
                 }
@@ -189,48 +207,36 @@ impl SnapshotScheduler {
     }
 
     async fn save(&self, stop: &CancellationToken) -> Result<()> {
-        let key = recovery_key::get_or_create_secret(self.api.as_ref()).await?.new_file_key()?;
-        let pieces = self.source.create(&key).await?;
-        let (dir, keep, stop) = (self.config.dir.clone(), self.config.keep, stop.clone());
-        let owner = self.owner.clone();
-        let save_task = tokio::task::spawn_blocking(move || {
-            directory::create(&dir)?;
-            let mut file = UnfinishedSnapshot::create(&dir, directory::spare_space(&dir)?)?;
-            for piece in pieces {
-                if stop.is_cancelled() {
-                    bail!("the server is stopping");
-                }
-                file.write(&piece?)?;
-            }
-            let prefix = format!("{SCHEDULED_PREFIX}{}-", owner.server);
-            let (path, header) = file.finish(|header| directory::new_file_name(&prefix, header))?;
-            tracing::info!(path = %path.display(), revision = header.revision, "saved a snapshot of the cluster");
-            directory::prune(&dir, Some(&owner), keep, header.created).map(drop)
-        });
-        save_task.await.context("the snapshot was not completed")?
+        let (dir, keep, owner) = (self.config.dir.clone(), self.config.keep, self.owner.clone());
+        let prefix = format!("{SCHEDULED_PREFIX}{}-", owner.server);
+        let (path, header) = self.source.save(self.api.as_ref(), dir.clone(), prefix, stop.clone()).await?;
+        tracing::info!(path = %path.display(), revision = header.revision, "saved a snapshot of the cluster");
+        tokio::task::spawn_blocking(move || directory::prune(&dir, Some(&owner), keep, header.created)).await?.map(drop)
     }
 
-    /// Copies the latest existing snapshot to the bucket, and then each new one as it is saved.
-    async fn keep_bucket_in_sync(&self, bucket: &Bucket) {
+    /// Copies the latest existing snapshot to a target, and then each new one as it is saved.
+    async fn keep_in_sync(&self, target: &Target, snapshot_saved: &Notify) {
         loop {
-            match self.upload_last_snapshot(bucket).await {
-                Ok(()) => self.snapshot_saved.notified().await,
+            match self.upload_last_snapshot(target).await {
+                Ok(()) => snapshot_saved.notified().await,
                 Err(error) => {
-                    tracing::warn!("cannot copy the scheduled snapshot to S3, retrying in ten minutes: {error:#}");
+                    tracing::warn!(
+                        "cannot copy the scheduled snapshot to {target}, retrying in ten minutes: {error:#}"
+                    );
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn upload_last_snapshot(&self, bucket: &Bucket) -> Result<()> {
+    async fn upload_last_snapshot(&self, target: &Target) -> Result<()> {
         let now = self.source.clock.now();
         let Some(last) = self.last_snapshot(now) else { return Ok(()) };
-        if bucket.list().await?.iter().all(|copy| copy.name != last.name) {
-            bucket.upload(&self.config.dir.join(&last.name)).await?;
-            tracing::info!(name = last.name, "copied a snapshot of the cluster to S3");
+        if target.list_snapshots().await?.iter().all(|copy| copy.name != last.name) {
+            target.upload_snapshot(&self.config.dir.join(&last.name)).await?;
+            tracing::info!(name = last.name, "copied a snapshot of the cluster to {target}");
         }
-        bucket.prune(Some(&self.owner), self.config.keep, now).await.map(drop)
+        target.prune_snapshots(self.owner.clone(), self.config.keep, now).await.map(drop)
     }
 }
 

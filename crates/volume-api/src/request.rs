@@ -33,7 +33,7 @@ pub enum Request {
     Move(Move),
     /// Cancels the moves that have not evicted a pod yet.
     CancelMove(Claims),
-    /// Recreates the volumes of a lost node from their backups. Fails if the node is Ready. Volumes without a backup
+    /// Recreates the volumes of a lost node from their backups. Files that exist are kept. Volumes without a backup
     /// are left out with a warning. The `last_backup` of each returned volume is the backup that is used.
     Recover {
         /// The lost node.

@@ -136,6 +136,19 @@ impl Volume {
         RepositoryId { namespace: self.namespace.clone(), claim: self.claim.clone(), volume: self.name.clone() }
     }
 
+    /// Takes the volume from its lost node, and orders it to be filled on `node`, or else on the node of its next pod.
+    pub fn refill_on(&mut self, node: Option<String>) {
+        let source = match self.fill.take() {
+            Some(Fill { source: Source::Trash, node }) => Source::LostNode(node.unwrap_or_default()),
+            Some(fill) => fill.source,
+            None => Source::LostNode(self.data_node().into()),
+        };
+        (self.node, self.fill, self.moving, self.backup_request) =
+            (String::new(), Some(Fill { source, node }), None, None);
+        let VolumeStatus { used_bytes, last_backup, last_good_backup, .. } = std::mem::take(&mut self.status);
+        self.status = VolumeStatus { used_bytes, last_backup, last_good_backup, ..VolumeStatus::default() };
+    }
+
     /// Returns the node with the current files, even while a move keeps pods from mounting them.
     pub fn data_node(&self) -> &str {
         self.moving.as_ref().filter(|_| self.node.is_empty()).map_or(&self.node, |moving| &moving.from)
@@ -185,7 +198,7 @@ impl Backup {
 }
 
 /// The name of a restic repository. A volume that is bound to another claim gets a new one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RepositoryId {
     /// The claim's namespace.
     pub namespace: String,
@@ -258,14 +271,8 @@ pub enum MovePhase {
 /// and changes nothing, if it is not a local-path volume.
 pub fn mark_lost(object: &mut Value) -> bool {
     let Some(mut volume) = Volume::from_object(object) else { return false };
-    let source = match volume.fill.take() {
-        Some(Fill { source: Source::Trash, node }) => Source::LostNode(node.unwrap_or_default()),
-        Some(fill) => fill.source,
-        None => Source::LostNode(volume.data_node().into()),
-    };
-    let status = VolumeStatus { progress: None, backup_due: None, ..volume.status.clone() };
-    let fill = Some(Fill { source, node: None });
-    Volume { node: String::new(), fill, moving: None, backup_request: None, status, ..volume }.write_to(object);
+    volume.refill_on(None);
+    volume.write_to(object);
     object["spec"]["nodeAffinity"] = node_affinity(None);
     true
 }

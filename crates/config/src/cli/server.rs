@@ -221,6 +221,10 @@ pub struct ServerArgs {
     /// S3 configuration file: scheduled snapshots are copied to this bucket, with the same retention per server
     #[arg(long, value_name = "FILE")]
     pub snapshot_s3_config: Option<PathBuf>,
+    /// Target for scheduled snapshots and the data of local-path volumes: a directory that all servers share, or
+    /// s3:FILE with an S3 configuration file
+    #[arg(long, value_name = "TARGET")]
+    pub backup_target: Option<String>,
     /// Admission plugins to enable in addition to the default ones
     #[arg(long, value_delimiter = ',', value_name = "PLUGINS")]
     pub enable_admission_plugins: Vec<String>,

@@ -14,11 +14,18 @@ impl S3Config {
         Self { folder: folder.trim_matches('/').to_owned(), ..self.clone() }
     }
 
-    /// Returns the environment variables with which restic finds this folder, except for the credentials.
+    /// Returns the environment variables with which restic reaches this folder.
     pub(crate) fn restic_variables(&self) -> Vec<(&'static str, String)> {
         let url = format!("s3:{}/{}/{}", self.endpoint.trim_end_matches('/'), self.bucket, self.folder);
-        let authority = self.certificate_authority.iter().map(|file| ("RESTIC_CACERT", file.display().to_string()));
-        [("RESTIC_REPOSITORY", url), ("AWS_DEFAULT_REGION", self.region.clone())].into_iter().chain(authority).collect()
+        let variables = [
+            ("RESTIC_REPOSITORY", Some(url)),
+            ("RESTIC_CACERT", self.certificate_authority.as_ref().map(|file| file.display().to_string())),
+            ("AWS_DEFAULT_REGION", Some(self.region.clone())),
+            ("AWS_ACCESS_KEY_ID", Some(self.access_key.clone())),
+            ("AWS_SECRET_ACCESS_KEY", Some(self.secret_key.clone())),
+            ("AWS_SESSION_TOKEN", self.session_token.clone()),
+        ];
+        variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 }
 

@@ -1,0 +1,77 @@
+//! Finds the claims of volumes, and describes them so that they can be created again.
+
+use crate::cluster::Cluster;
+use anyhow::Result;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kybern_api::tree::{self, entries, text};
+use kybern_json::{Map, Value, json};
+use kybern_volume_api::job::VolumeRef;
+use kybern_volume_api::volume::{BACKUP, Volume, annotation};
+use serde::{Deserialize, Serialize};
+
+/// The prefixes of the annotations that describe a claim's binding, or an earlier request.
+const TRANSIENT_PREFIXES: [&str; 4] =
+    ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/", "kubectl.kubernetes.io/"];
+/// Records travel in one message with others, so a tenant must not be able to make them large.
+const MAX_RECORD_BYTES: usize = 16 << 10;
+
+/// The description of a claim that a node keeps with a deleted volume.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) volume: VolumeRef,
+    pub(crate) manifest: Value,
+}
+
+impl Record {
+    pub(crate) fn new(volume: &Volume, claim: &Value) -> Self {
+        let mut manifest = manifest(claim);
+        if manifest.to_string().len() > MAX_RECORD_BYTES {
+            manifest = json!({"spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "storageClassName": text(claim, "spec.storageClassName"),
+                "resources": {"requests": {"storage": volume.requested_bytes.to_string()}},
+            }});
+        }
+        Self { volume: volume.to_ref(), manifest }
+    }
+}
+
+/// Returns the parts of a claim that a new claim inherits.
+pub(crate) fn manifest(claim: &Value) -> Value {
+    let lasting = |path: &str| -> Map {
+        let all = entries(claim, path).filter(|(key, _)| !TRANSIENT_PREFIXES.iter().any(|p| key.starts_with(p)));
+        all.map(|(key, value)| (key.clone(), value.clone())).collect()
+    };
+    let mut spec = if claim["spec"].is_object() { claim["spec"].clone() } else { json!({}) };
+    tree::remove(&mut spec, "volumeName");
+    let (labels, annotations) = (lasting("metadata.labels"), lasting("metadata.annotations"));
+    json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": spec})
+}
+
+pub(crate) fn has_opted_out(claim: &Value) -> bool {
+    annotation(claim, BACKUP) == Some("false")
+}
+
+/// Returns the name of a volume's claim for messages.
+pub(crate) fn label(volume: &Volume) -> String {
+    format!("{}/{}", volume.namespace, volume.claim)
+}
+
+impl Cluster {
+    /// Returns a volume's claim from a consistent read. A later claim with the same name does not count.
+    pub(crate) async fn claim(&self, volume: &Volume) -> Result<Option<Value>> {
+        let claim = self.get::<PersistentVolumeClaim>(&volume.namespace, &volume.claim).await?;
+        Ok(claim.filter(|claim| text(claim, "metadata.uid") == volume.claim_uid))
+    }
+
+    /// Like [`Self::claim`], from the watch cache.
+    pub(crate) fn cached_claim(&self, volume: &Volume) -> Option<Value> {
+        let claim = self.cached::<PersistentVolumeClaim>(&volume.namespace, &volume.claim);
+        claim.filter(|claim| text(claim, "metadata.uid") == volume.claim_uid)
+    }
+}
+
+/// Returns true if a claim is deleted with its pod.
+pub(crate) fn is_ephemeral(claim: &Value) -> bool {
+    tree::list(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
+}

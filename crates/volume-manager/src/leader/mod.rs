@@ -1,0 +1,167 @@
+//! The leader's loop, which starts a task for everything that the volumes' state calls for.
+
+mod backup;
+mod fill;
+mod moves;
+mod observe;
+mod tasks;
+mod upkeep;
+
+use crate::cluster::{COMPONENT, Cluster};
+use crate::jobs::Meter;
+use crate::metrics::VolumeMetrics;
+use anyhow::{Result, anyhow};
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume};
+use kybern_api::environment::SystemIdGenerator;
+use kybern_api::object::Object;
+use kybern_client::informer::Informer;
+use kybern_client::store::{Extract, ExtractFn};
+use kybern_client::transport::Selection;
+use kybern_client::typed::resource;
+use kybern_reconcile::events::EventRecorder;
+use kybern_reconcile::plan::EventRecord;
+use kybern_volume_api::job::{Failure, Progress};
+use kybern_volume_api::volume::{RepositoryId, Volume};
+use kybern_volume_jobs::Worker;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tasks::Tasks;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// The longest time between two passes while there are volumes. Schedules and claims are not watched.
+const PASS_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two passes.
+const PASS_DELAY: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The state that the leader's tasks share.
+struct Leader {
+    cluster: Cluster,
+    events: EventRecorder,
+    worker: Worker,
+    /// The repositories that wait for upkeep. The value is true if a job has met damaged data.
+    pending_upkeep: Mutex<BTreeMap<RepositoryId, bool>>,
+}
+
+/// Manages the volumes until the future is dropped, which also ends all jobs.
+pub async fn run(cluster: Cluster, worker: Worker, metrics: &VolumeMetrics) {
+    let cancel = CancellationToken::new();
+    let _guards = (cancel.clone().drop_guard(), ClearOnDrop(metrics));
+    let extract: ExtractFn =
+        Arc::new(|object: &Object| match object.tree().ok().as_ref().and_then(Volume::from_object) {
+            Some(volume) => Arc::new(volume) as Extract,
+            None => Arc::new(()),
+        });
+    let (api, kind) = (cluster.writer.transport().clone(), resource::<PersistentVolume>());
+    let informer = Informer::start(api, kind, Selection::default(), Some(extract), cancel.clone());
+    let ids = Arc::new(SystemIdGenerator);
+    let events = EventRecorder::start(cluster.writer.clone(), COMPONENT, cluster.clock.clone(), ids, cancel);
+    let leader = Arc::new(Leader { cluster, events, worker, pending_upkeep: Mutex::default() });
+    let (mut changes, mut tasks) = (informer.subscribe(), Tasks::default());
+    informer.wait_for_sync().await;
+    loop {
+        while changes.try_recv().is_ok() {}
+        let mut volumes: Vec<Volume> = informer.store().iter().filter_map(|item| item.extract().cloned()).collect();
+        fill::start(&leader, &volumes, &mut tasks);
+        moves::start(&leader, &volumes, &mut tasks);
+        upkeep::start(&leader, &mut tasks);
+        backup::start(&leader, &volumes, &mut tasks);
+        volumes.retain(|volume| leader.cluster.cached_claim(volume).is_some());
+        observe::start(&leader, &volumes, &mut tasks);
+        metrics.set(volumes);
+        let has_volumes = !informer.store().is_empty();
+        tokio::select! {
+            Some(_) = changes.recv() => {}
+            () = tasks.wait() => {}
+            () = sleep(PASS_INTERVAL), if has_volumes => {}
+        }
+        sleep(PASS_DELAY).await;
+        tasks.collect();
+    }
+}
+
+struct ClearOnDrop<'a>(&'a VolumeMetrics);
+
+impl Drop for ClearOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.set(Vec::new());
+    }
+}
+
+impl Leader {
+    /// Records an event on a volume's claim, where its tenant can see it.
+    fn record(&self, volume: &Volume, warning: bool, reason: &str, message: String) {
+        tracing::info!(volume = volume.name, claim = crate::claims::label(volume), reason, "{message}");
+        let involved_object = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("PersistentVolumeClaim".into()),
+            namespace: Some(volume.namespace.clone()),
+            name: Some(volume.claim.clone()),
+            uid: Some(volume.claim_uid.clone()),
+            ..ObjectReference::default()
+        };
+        self.events.record(EventRecord { involved_object, warning, reason: reason.into(), message });
+    }
+
+    /// Runs `work` and publishes its progress. Stops it once one of the volumes has other orders or no claim.
+    async fn track<T>(
+        &self,
+        volumes: &[Volume],
+        step: &str,
+        meter: &Meter,
+        work: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        self.publish(volumes, step, meter).await?;
+        let watch = async {
+            loop {
+                sleep(PROGRESS_INTERVAL).await;
+                if let Err(error) = self.publish(volumes, step, meter).await {
+                    return error;
+                }
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            error = watch => Err(error),
+        }
+    }
+
+    async fn publish(&self, volumes: &[Volume], step: &str, meter: &Meter) -> Result<()> {
+        let progress = Progress { step: step.into(), ..meter.lock().clone() };
+        for volume in volumes {
+            self.advance(volume, &|current| current.status.progress = Some(progress.clone())).await?;
+            self.cluster.claim(volume).await?.ok_or_else(|| anyhow!("the claim {} was deleted", volume.claim))?;
+        }
+        Ok(())
+    }
+
+    /// Changes a volume, provided that its node and its orders are still those in `known`.
+    async fn advance(&self, known: &Volume, change: &(dyn Fn(&mut Volume) + Sync)) -> Result<Volume> {
+        let is_current = Mutex::new(false);
+        let guarded = |volume: &mut Volume| {
+            let is_same = (&volume.node, &volume.fill, &volume.moving) == (&known.node, &known.fill, &known.moving);
+            *is_current.lock() = is_same;
+            if is_same {
+                change(volume);
+            }
+        };
+        let volume = self.cluster.update(&known.name, &guarded).await?;
+        anyhow::ensure!(is_current.into_inner(), "another operation on the volume has begun");
+        Ok(volume)
+    }
+
+    fn request_upkeep(&self, id: RepositoryId, is_damaged: bool) {
+        *self.pending_upkeep.lock().entry(id).or_default() |= is_damaged;
+    }
+
+    /// Has a repository checked in full if a job has failed on damaged data.
+    fn note_damage(&self, id: RepositoryId, error: &anyhow::Error) {
+        if error.downcast_ref::<Failure>().is_some_and(|failure| failure.is_damaged) {
+            self.request_upkeep(id, true);
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Moves a group of volumes to another node, in the phases of [`MovePhase`].
+//!
+//! The old node's files stay untouched until all volumes have a verified copy. The group's volumes change their phase
+//! one by one, so the first that reaches `Finishing` or `Aborting` decides for all.
+
+use super::Leader;
+use super::tasks::{Task, Tasks, volume_slot};
+use crate::jobs::{Meter, explain};
+use anyhow::{Result, bail, ensure};
+use futures::future::BoxFuture;
+use kybern_api::tree::int;
+use kybern_volume_api::job::{Job, SendMode};
+use kybern_volume_api::volume::{MovePhase, Moving, Volume};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Passes are repeated while they take longer than this, because the last one pauses the pods.
+const SHORT_PASS: Duration = Duration::from_secs(3);
+const MAX_LIVE_PASSES: usize = 3;
+/// The waits between the attempts at a job, in milliseconds. Together, they outlast the restart of an agent.
+const RETRY_DELAYS: [u64; 6] = [250, 1_000, 2_000, 4_000, 8_000, 16_000];
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The wait for a disruption budget, and for the rest of a group that a request is still marking.
+const RECHECK_DELAY: Duration = Duration::from_secs(3);
+/// Time for the pods to be evicted, in addition to their grace period.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the scheduler to find room for the replacements on the new node.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn start(leader: &Arc<Leader>, volumes: &[Volume], tasks: &mut Tasks) {
+    for moving in volumes.iter().filter_map(|volume| volume.moving.as_ref()) {
+        let mut slots: Vec<_> = moving.group.iter().map(|name| volume_slot(name)).collect();
+        // In the later phases, pods are waiting.
+        slots.extend((moving.phase == MovePhase::Copying).then(|| (format!("move {}", moving.from), 1)));
+        let task = Task { name: format!("move {}", moving.group.join(" ")), slots, max_backoff: RECHECK_DELAY };
+        let mover = Mover { leader: leader.clone(), order: moving.clone(), volumes: Vec::new() };
+        tasks.start(task, Box::pin(mover.run()));
+    }
+}
+
+struct Mover {
+    leader: Arc<Leader>,
+    /// The move. Its phase may be outdated.
+    order: Moving,
+    /// The volumes that still have this order.
+    volumes: Vec<Volume>,
+}
+
+impl Mover {
+    async fn run(mut self) -> Result<Duration> {
+        self.load().await?;
+        if self.volumes.len() < self.order.group.len() && self.has_phase(MovePhase::Copying) {
+            sleep(RECHECK_DELAY).await;
+            self.load().await?;
+        }
+        if self.has_phase(MovePhase::Finishing) {
+            self.finish().await?;
+        } else if self.has_phase(MovePhase::Aborting) {
+            self.abort("the move was cancelled").await?;
+        } else if !self.volumes.is_empty() {
+            match self.transfer().await {
+                Ok(true) => self.finish().await?,
+                Ok(false) => return Ok(RECHECK_DELAY),
+                Err(error) => {
+                    self.load().await?;
+                    self.abort(&explain(&error)).await?;
+                }
+            }
+        }
+        Ok(Duration::ZERO)
+    }
+
+    async fn load(&mut self) -> Result<()> {
+        self.volumes.clear();
+        for name in &self.order.group {
+            let volume = self.leader.cluster.volume(name).await?;
+            let is_same = |moving: Moving| Moving { phase: self.order.phase, ..moving } == self.order;
+            self.volumes.extend(volume.filter(|volume| volume.moving.clone().is_some_and(is_same)));
+        }
+        Ok(())
+    }
+
+    fn has_phase(&self, phase: MovePhase) -> bool {
+        self.volumes.iter().filter_map(|volume| volume.moving.as_ref()).any(|moving| moving.phase == phase)
+    }
+
+    async fn enter(&mut self, phase: MovePhase, error: Option<&str>) -> Result<()> {
+        let node = match phase {
+            MovePhase::Copying | MovePhase::Aborting => self.order.from.as_str(),
+            MovePhase::Switching => "",
+            MovePhase::Finishing => self.order.to.as_str(),
+        };
+        let moving = Moving { phase, ..self.order.clone() };
+        let change = |volume: &mut Volume| {
+            (volume.node, volume.moving) = (node.to_owned(), Some(moving.clone()));
+            volume.status.move_error = volume.status.move_error.take().or(error.map(str::to_owned));
+        };
+        for volume in &mut self.volumes {
+            *volume = self.leader.advance(volume, &change).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the new node a complete copy. Returns false if a disruption budget does not allow that yet.
+    async fn transfer(&mut self) -> Result<bool> {
+        ensure!(self.volumes.len() == self.order.group.len(), "another volume of the same pod is not moving");
+        if !self.has_phase(MovePhase::Switching) {
+            if !self.may_evict().await? {
+                return Ok(false);
+            }
+            for _ in 0..MAX_LIVE_PASSES {
+                let start = Instant::now();
+                self.copy_all("copying", SendMode::Live).await?;
+                if start.elapsed() < SHORT_PASS {
+                    break;
+                }
+            }
+            if !self.may_evict().await? {
+                return Ok(false);
+            }
+        }
+        self.enter(MovePhase::Switching, None).await?;
+        let meter = Meter::default();
+        let had_pods = self.leader.track(&self.volumes, "stopping pods", &meter, Box::pin(self.stop_pods())).await?;
+        self.copy_all("copying the last changes", SendMode::Stopped).await?;
+        if had_pods {
+            self.wait_for_scheduler().await?;
+        }
+        Ok(true)
+    }
+
+    async fn may_evict(&self) -> Result<bool> {
+        let (cluster, is_dry_run) = (&self.leader.cluster, true);
+        cluster.check_pods_can_follow(&self.volumes, &self.order.to, self.order.force)?;
+        for pod in cluster.consumers(&self.volumes) {
+            if pod.node() == self.order.from && !cluster.evict(&pod, is_dry_run).await? {
+                let step = format!("waiting for the disruption budget of pod {}", pod.metadata.name);
+                return self.leader.publish(&self.volumes, &step, &Meter::default()).await.map(|()| false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Evicts the pods on the old node, and waits until they have stopped. Returns true if there were any.
+    async fn stop_pods(&self) -> Result<bool> {
+        let (cluster, start, is_dry_run) = (&self.leader.cluster, Instant::now(), false);
+        let mut had_pods = false;
+        loop {
+            let mut pods = cluster.consumers(&self.volumes);
+            pods.retain(|pod| pod.node() == self.order.from);
+            if pods.is_empty() {
+                return Ok(had_pods);
+            }
+            had_pods = true;
+            for pod in pods {
+                let is_evicted = pod.is_terminating() || cluster.evict(&pod, is_dry_run).await?;
+                let grace = int(&pod.tree, "metadata.deletionGracePeriodSeconds").unwrap_or_default().unsigned_abs();
+                let problem = if is_evicted { "did not stop" } else { "is protected by its disruption budget" };
+                let limit = STOP_TIMEOUT.saturating_add(Duration::from_secs(grace));
+                ensure!(start.elapsed() < limit, "the pod {} {problem}", pod.metadata.name);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_scheduler(&self) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            let pods = self.leader.cluster.consumers(&self.volumes);
+            let Some(reason) = pods.iter().find_map(|pod| pod.scheduling_error()) else { return Ok(()) };
+            if pods.iter().any(|pod| pod.node() == self.order.to) {
+                return Ok(());
+            }
+            if start.elapsed() > SCHEDULING_TIMEOUT {
+                bail!("the pod does not fit on node {}: {reason}", self.order.to);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn copy_all(&self, step: &str, mode: SendMode) -> Result<()> {
+        for volume in &self.volumes {
+            let meter = Meter::default();
+            let work = Box::pin(retry(|| Box::pin(self.copy(volume, mode, &meter))));
+            self.leader.track(&self.volumes, step, &meter, work).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, volume: &Volume, mode: SendMode, meter: &Meter) -> Result<()> {
+        let (cluster, Moving { from, to, .. }) = (&self.leader.cluster, &self.order);
+        if !volume.is_used && !cluster.has_directory(from, &volume.name).await? {
+            return Ok(());
+        }
+        let receive = Job::Receive { volume: volume.to_ref(), commit: mode == SendMode::Stopped };
+        cluster.copy((from, Job::Send { volume: volume.to_ref(), mode }), (to, receive), meter).await
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        self.enter(MovePhase::Finishing, None).await?;
+        let Moving { from, to, .. } = &self.order;
+        self.leader.cluster.replace_misplaced(&self.volumes, to).await?;
+        for volume in &self.volumes {
+            self.clean_up(volume, from, &Job::Discard(volume.to_ref())).await;
+            self.end(volume).await?;
+            self.leader.record(volume, false, "Moved", format!("Moved the volume from node {from} to {to}"));
+        }
+        Ok(())
+    }
+
+    async fn abort(&mut self, reason: &str) -> Result<()> {
+        let may_have_committed = self.has_phase(MovePhase::Switching);
+        self.enter(MovePhase::Aborting, Some(reason)).await?;
+        let (cluster, Moving { from, to, .. }) = (&self.leader.cluster, &self.order);
+        cluster.replace_misplaced(&self.volumes, from).await?;
+        for volume in &self.volumes {
+            self.clean_up(volume, to, &Job::Abort(volume.to_ref())).await;
+            // If the old node is lost, the new node's copy may be the only one.
+            if may_have_committed && cluster.has_directory(from, &volume.name).await.unwrap_or_default() {
+                self.clean_up(volume, to, &Job::Discard(volume.to_ref())).await;
+            }
+        }
+        // The scheduler may have bound a pod just before it saw the old node affinity again.
+        cluster.replace_misplaced(&self.volumes, from).await?;
+        for volume in &self.volumes {
+            self.end(volume).await?;
+            let reason = volume.status.move_error.as_deref().unwrap_or(reason);
+            self.leader.record(volume, true, "MoveFailed", format!("The volume stays on node {from}: {reason}"));
+        }
+        Ok(())
+    }
+
+    /// Removes a spare copy. A dead node must not keep the volume from being backed up or moved, so this may give up.
+    async fn clean_up(&self, volume: &Volume, node: &str, job: &Job) {
+        let leader = &*self.leader;
+        let attempt = retry(|| {
+            Box::pin(async move {
+                leader.advance(volume, &|_| ()).await?;
+                leader.cluster.order(node, job).await.map(drop)
+            })
+        });
+        if let Err(error) = attempt.await {
+            let message = format!("A copy of {} may remain on node {node}: {}", volume.name, explain(&error));
+            leader.record(volume, true, "CleanupFailed", message);
+        }
+    }
+
+    async fn end(&self, volume: &Volume) -> Result<()> {
+        self.leader.advance(volume, &|volume| (volume.moving, volume.status.progress) = (None, None)).await.map(drop)
+    }
+}
+
+async fn retry<'a>(attempt: impl Fn() -> BoxFuture<'a, Result<()>>) -> Result<()> {
+    for delay in RETRY_DELAYS {
+        let Err(error) = attempt().await else { return Ok(()) };
+        tracing::info!("repeating a step of a move: {error:#}");
+        sleep(Duration::from_millis(delay)).await;
+    }
+    attempt().await
+}

@@ -1,0 +1,64 @@
+//! Records the sizes of volumes, and gives nodes the records that an undelete needs.
+
+use super::Leader;
+use super::tasks::{Task, Tasks};
+use crate::claims::Record;
+use anyhow::Result;
+use kybern_volume_api::job::AssignedVolume;
+use kybern_volume_api::volume::{Volume, encode};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The interval while a node has not measured a volume yet.
+const FIRST_INTERVAL: Duration = Duration::from_secs(5);
+/// With the limit on a record's size, this keeps a job below the limit for gRPC messages.
+const VOLUMES_PER_JOB: usize = 50;
+
+pub(super) fn start(leader: &Arc<Leader>, volumes: &[Volume], tasks: &mut Tasks) {
+    let mut by_node = BTreeMap::<&str, Vec<&Volume>>::new();
+    for volume in volumes.iter().filter(|volume| !volume.node.is_empty()) {
+        by_node.entry(&volume.node).or_default().push(volume);
+    }
+    for (node, volumes) in by_node {
+        // A new or resized volume changes the task's name, so that the node learns of it at once.
+        let mut state = DefaultHasher::new();
+        volumes.iter().for_each(|v| (&v.name, &v.claim_uid, v.requested_bytes, v.is_used).hash(&mut state));
+        let slots = vec![(format!("inspect {node}"), 1), ("inspect".into(), 16)];
+        let task = Task { name: format!("inspect {node} {:x}", state.finish()), slots, max_backoff: INTERVAL };
+        if tasks.may_start(&task) && leader.cluster.is_ready(node) {
+            tasks.start(task, Box::pin(run(leader.clone(), node.into(), volumes.into_iter().cloned().collect())));
+        }
+    }
+}
+
+async fn run(leader: Arc<Leader>, node: String, volumes: Vec<Volume>) -> Result<Duration> {
+    let (cluster, mut interval) = (&leader.cluster, INTERVAL);
+    let keys = cluster.keys().await?;
+    for volumes in volumes.chunks(VOLUMES_PER_JOB) {
+        let assign = |volume: &Volume| {
+            let record = Record::new(volume, &cluster.cached_claim(volume)?);
+            Some(AssignedVolume { volume: volume.to_ref(), record: keys.sign(&node, &encode(&record)) })
+        };
+        let assigned = volumes.iter().filter_map(assign).collect();
+        let inventory = cluster.inspect(&node, assigned).await?;
+        for volume in volumes {
+            match inventory.volumes.iter().find(|usage| usage.name == volume.name).map(|usage| usage.bytes) {
+                Some(Some(bytes)) if is_news(volume, bytes) => {
+                    cluster.update(&volume.name, &|volume| volume.status.used_bytes = Some(bytes)).await?;
+                }
+                Some(None) => interval = FIRST_INTERVAL,
+                _ => {}
+            }
+        }
+    }
+    Ok(interval)
+}
+
+/// Returns true if a size is worth a write to the store.
+fn is_news(volume: &Volume, bytes: u64) -> bool {
+    let limit = volume.requested_bytes;
+    volume.status.used_bytes.is_none_or(|old| old.abs_diff(bytes) > old / 20 || (old > limit) != (bytes > limit))
+}

@@ -1,0 +1,26 @@
+//! The servers' part in backing up, restoring, moving and undeleting local-path volumes.
+//!
+//! Any server accepts users' requests ([`respond`]), and records them on PersistentVolumes. The leader ([`run`]) carries
+//! them out by sending jobs to nodes. Each step starts from the recorded state, so a new leader just continues.
+//!
+//! Each volume has its own restic repository and password ([`Catalog`]). A node gets both only during a job, and cannot
+//! remove or change a stored file.
+
+mod catalog;
+mod claims;
+mod cluster;
+mod jobs;
+mod keys;
+mod leader;
+mod metrics;
+mod pods;
+mod repository;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+pub use catalog::Catalog;
+pub use cluster::Cluster;
+pub use leader::run;
+pub use metrics::VolumeMetrics;
+pub use requests::{SnapshotSaver, respond};

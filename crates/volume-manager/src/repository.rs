@@ -1,0 +1,87 @@
+//! Confines a node or a worker to one repository in the target.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use kybern_backup::target::Target;
+use kybern_volume_jobs::Storage;
+use std::io::{Error, ErrorKind, Result};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The only file whose name is not the hash of its content.
+const CONFIG: &str = "config";
+const FOLDERS: [&str; 5] = ["keys", "snapshots", "index", "data", "damaged"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    /// Files can also be added, but not changed or removed.
+    Append,
+    Full,
+}
+
+pub(crate) struct ConfinedStorage {
+    pub(crate) target: Arc<Target>,
+    pub(crate) folder: String,
+    pub(crate) access: Access,
+}
+
+impl ConfinedStorage {
+    fn resolve(&self, path: &str) -> Result<String> {
+        permit(is_file(path) || FOLDERS.contains(&path))?;
+        Ok(format!("{}/{path}", self.folder))
+    }
+
+    /// Returns true if a write cannot change what a valid file holds.
+    async fn is_append(&self, path: &str, content: Bytes) -> Result<bool> {
+        if path == CONFIG {
+            return match self.read(path, None).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+                existing => Ok(existing? == content),
+            };
+        }
+        let hash = tokio::task::spawn_blocking(move || hex::encode(digest(&SHA256, &content))).await?;
+        Ok(path.ends_with(&hash))
+    }
+}
+
+#[async_trait::async_trait]
+impl Storage for ConfinedStorage {
+    async fn list(&self, dir: &str) -> Result<Vec<(String, u64)>> {
+        let (files, prefix) = (self.target.list(&self.resolve(dir)?).await?, format!("{}/", self.folder));
+        Ok(files.into_iter().filter_map(|(path, size)| Some((path.strip_prefix(&prefix)?.to_owned(), size))).collect())
+    }
+
+    async fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        self.target.read(&self.resolve(path)?, range).await
+    }
+
+    async fn write(&self, path: &str, content: Bytes) -> Result<()> {
+        permit(is_file(path) && self.access != Access::Read)?;
+        permit(self.access == Access::Full || self.is_append(path, content.clone()).await?)?;
+        self.target.write(&self.resolve(path)?, content).await
+    }
+
+    async fn remove(&self, path: &str) -> Result<()> {
+        permit(self.access == Access::Full)?;
+        self.target.remove(&self.resolve(path)?).await
+    }
+}
+
+/// Returns true for the ID of a file or a snapshot.
+pub(crate) fn is_id(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn is_file(path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [CONFIG] => true,
+        ["data", prefix, id] => is_id(id) && id[..2] == *prefix,
+        [folder, id] => folder != "data" && FOLDERS.contains(&folder) && is_id(id),
+        _ => false,
+    }
+}
+
+fn permit(is_allowed: bool) -> Result<()> {
+    if is_allowed { Ok(()) } else { Err(Error::new(ErrorKind::PermissionDenied, "this job has no such access")) }
+}

@@ -1,0 +1,162 @@
+//! Authorizes users' requests and records them for the leader.
+
+mod new_claims;
+mod relocation;
+
+use crate::claims::{has_opted_out, is_ephemeral, label};
+use crate::cluster::Cluster;
+use crate::jobs::{clean, explain};
+use anyhow::Result;
+use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_api::environment::{IdGenerator, SystemIdGenerator};
+use kybern_api::error::{Reason, Status, group_resource};
+use kybern_apiserver::own_routes::ADMIN_GROUP;
+use kybern_backup::target::Target;
+use kybern_volume_api::request::{Claims, Request, Response};
+use kybern_volume_api::volume::{Volume, encode};
+use std::sync::Arc;
+
+/// The API groups and resources in the permissions for requests.
+const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
+const VOLUMES: (&str, &str) = (ADMIN_GROUP, "volumes");
+
+/// Saves snapshots of the cluster's objects.
+#[async_trait::async_trait]
+pub trait SnapshotSaver: Sync {
+    /// Saves a snapshot in the target, and returns its name.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or if the target cannot be written.
+    async fn save(&self, target: &Target) -> Result<String>;
+}
+
+/// Responds to a user's request.
+///
+/// # Errors
+/// 403 if the user lacks a permission, 404 if a claim or a backup does not exist, and 400 for most other failures.
+pub async fn respond(
+    cluster: &Cluster,
+    snapshots: &dyn SnapshotSaver,
+    user: &UserInfo,
+    request: Request,
+) -> Result<Response, Status> {
+    let caller = Caller { cluster, user: Arc::new(user.clone()) };
+    let admin_check = caller.require("update", VOLUMES, "").await;
+    let is_admin = admin_check.is_ok();
+    match &request {
+        Request::List(claims) | Request::Backups(claims) | Request::BackUp(claims) if !is_admin => {
+            caller.require("list", CLAIMS, &claims.namespace).await?;
+            if matches!(request, Request::BackUp(_)) {
+                caller.require("patch", CLAIMS, &claims.namespace).await?;
+            }
+        }
+        _ => admin_check?,
+    }
+    if !matches!(request, Request::List(_) | Request::Backups(_) | Request::Deleted(_)) {
+        tracing::info!(user = %user.name, request = clean(&encode(&request)), "received a request about volumes");
+    }
+    match carry_out(cluster, snapshots, request, is_admin).await {
+        Ok(response) => Ok(Response { has_target: cluster.backups.is_some(), ..response }),
+        Err(error) => {
+            let reason = error.downcast_ref::<Status>().map_or(Reason::BadRequest, |status| status.reason);
+            Err(Status::new(reason, explain(&error)))
+        }
+    }
+}
+
+struct Caller<'a> {
+    cluster: &'a Cluster,
+    user: Arc<UserInfo>,
+}
+
+impl Caller<'_> {
+    async fn require(&self, verb: &str, (group, resource): (&str, &str), namespace: &str) -> Result<(), Status> {
+        let attributes = Attributes {
+            user: self.user.clone(),
+            verb: verb.into(),
+            group: group.into(),
+            resource: resource.into(),
+            namespace: namespace.into(),
+            ..Attributes::default()
+        };
+        if self.cluster.api.is_allowed(attributes).await {
+            return Ok(());
+        }
+        let scope = if namespace.is_empty() { "all namespaces".into() } else { format!("the namespace {namespace:?}") };
+        let (user, resource) = (&self.user.name, group_resource(group, resource));
+        Err(Status::new(Reason::Forbidden, format!("forbidden: user {user:?} cannot {verb} {resource} in {scope}")))
+    }
+}
+
+async fn carry_out(cluster: &Cluster, saver: &dyn SnapshotSaver, request: Request, is_admin: bool) -> Result<Response> {
+    match request {
+        Request::List(claims) => {
+            let mut volumes = cluster.volumes().await?;
+            volumes.retain(|volume| claims.contains(&volume.namespace, &volume.claim));
+            // A released volume may be from an earlier namespace, and must not be taken for that of a named claim.
+            volumes.retain(|volume| (is_admin && claims.names.is_empty()) || cluster.cached_claim(volume).is_some());
+            Ok(Response { volumes, ..Response::default() })
+        }
+        Request::Backups(claims) => {
+            let name = if let [name] = &claims.names[..] { name.as_str() } else { "" };
+            let mut lists = cluster.catalog().await?.repositories(&claims.namespace, name).await?;
+            lists.retain(|list| claims.contains(&list.id.namespace, &list.id.claim));
+            lists.retain(|list| {
+                is_admin || cluster.namespace_uid(&list.id.namespace).as_ref() == Some(&list.namespace_uid)
+            });
+            Ok(Response { repositories: lists, ..Response::default() })
+        }
+        Request::Snapshot => {
+            Ok(Response { snapshot: Some(saver.save(&cluster.target()?).await?), ..Response::default() })
+        }
+        Request::BackUp(claims) => back_up(cluster, &claims).await,
+        Request::Deleted(claims) => new_claims::list_deleted(cluster, &claims).await,
+        Request::Restore(restore) => new_claims::restore(cluster, restore).await,
+        Request::Undelete { volume, to } => new_claims::undelete(cluster, &volume, to).await,
+        Request::Move(request) => relocation::start_move(cluster, &request).await,
+        Request::CancelMove(claims) => relocation::cancel_move(cluster, &claims).await,
+        Request::Recover { node, to, dry_run } => relocation::recover(cluster, &node, to, dry_run).await,
+    }
+}
+
+/// Returns the volumes of the selected claims. Fails if a named claim has none.
+async fn select(cluster: &Cluster, claims: &Claims) -> Result<Vec<Volume>> {
+    let mut volumes = cluster.volumes().await?;
+    volumes
+        .retain(|volume| claims.contains(&volume.namespace, &volume.claim) && cluster.cached_claim(volume).is_some());
+    match claims.names.iter().find(|name| volumes.iter().all(|volume| volume.claim != **name)) {
+        Some(name) => Err(not_found(format!("there is no claim {name:?} with a local-path volume"))),
+        None => Ok(volumes),
+    }
+}
+
+async fn back_up(cluster: &Cluster, claims: &Claims) -> Result<Response> {
+    cluster.target()?;
+    let (id, mut response) = (SystemIdGenerator.uid(), Response::default());
+    for volume in select(cluster, claims).await? {
+        let claim = cluster.cached_claim(&volume).unwrap_or_default();
+        let obstacle = if volume.fill.is_some() {
+            "it is still being filled"
+        } else if !volume.is_used {
+            "no pod has used it yet"
+        } else if claims.names.is_empty() && (has_opted_out(&claim) || is_ephemeral(&claim)) {
+            "it has opted out or is ephemeral"
+        } else {
+            let volume = cluster.update(&volume.name, &|volume| volume.backup_request = Some(id.clone())).await?;
+            response.volumes.push(volume);
+            continue;
+        };
+        response.warnings.push(format!("{} is not backed up: {obstacle}", label(&volume)));
+    }
+    Ok(response)
+}
+
+fn not_found(message: String) -> anyhow::Error {
+    Status::new(Reason::NotFound, message).into()
+}
+
+/// Checks that a node can take volumes.
+async fn check_destination(cluster: &Cluster, node: &str) -> Result<()> {
+    anyhow::ensure!(cluster.node(node).is_some(), "there is no node {node:?}");
+    cluster.inspect(node, Vec::new()).await.map(drop)
+}

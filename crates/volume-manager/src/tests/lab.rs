@@ -1,0 +1,176 @@
+//! An API server with a leader and two simulated nodes, on which a volume's content is one string.
+
+use crate::{Cluster, SnapshotSaver, VolumeMetrics};
+use aws_lc_rs::digest::{SHA256, digest};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use kybern_api::attributes::UserInfo;
+use kybern_api::cron::Schedule;
+use kybern_api::error::Status;
+use kybern_backup::target::{BackupConfig, Target, TargetConfig};
+use kybern_json::{Value, json};
+use kybern_stream::mux::{Data, FrameBody, Link};
+use kybern_testkit::{Builder, TestServer, wait_until};
+use kybern_volume_api::job::{Failure, Inventory, Job, Outcome, SavedSnapshot, VolumeUsage};
+use kybern_volume_api::link::{self, Session};
+use kybern_volume_api::remote;
+use kybern_volume_api::request::Response;
+use kybern_volume_api::volume::{DIRECTORY, PROVISIONED_BY, PROVISIONER, Volume};
+use kybern_volume_jobs::Worker;
+use kybern_wire::node::open::StreamTarget;
+use kybern_wire::node::{self as pb, FromNode, from_node, to_node};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The content of each volume on a node.
+pub(super) type Disk = Arc<Mutex<BTreeMap<String, String>>>;
+
+pub(super) struct Lab {
+    pub(super) server: TestServer,
+    pub(super) cluster: Cluster,
+    pub(super) disks: [Disk; 2],
+    pub(super) target: tempfile::TempDir,
+}
+
+impl Lab {
+    pub(super) async fn new(builder: Builder) -> Self {
+        let (server, target) = (builder.start().await, tempfile::tempdir().unwrap());
+        let schedule = Some(Schedule::Every(3_600));
+        let config = BackupConfig { target: TargetConfig::Directory(target.path().into()), schedule, keep: 2 };
+        let cluster = Cluster::new(server.server.clone(), server.clock.clone(), Some(config), 0);
+        cluster.create::<Namespace>("", json!({"metadata": {"name": "shop"}})).await.unwrap();
+        let disks = [start_node(&cluster, "n0").await, start_node(&cluster, "n1").await];
+        Self { server, cluster, disks, target }
+    }
+
+    pub(super) fn start_leader(&self) {
+        let Cluster { api, clock, backups, .. } = &self.cluster;
+        let cluster = Cluster::new(api.clone(), clock.clone(), backups.clone(), 0);
+        // The simulated repositories are not in restic's format, so they get no upkeep.
+        let worker = Worker { program: self.target.path().join("no-worker"), ..Worker::default() };
+        tokio::spawn(async move { crate::run(cluster, worker, &VolumeMetrics::default()).await });
+    }
+
+    /// Creates a claim and a volume, both called `name`. Unless it is to be filled, the volume has files on `n0`.
+    pub(super) async fn add(&self, namespace: &str, name: &str, state: Volume) {
+        let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
+        let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name});
+        let claim = json!({"metadata": {"name": name}, "spec": spec});
+        let claim = self.cluster.create::<PersistentVolumeClaim>(namespace, claim).await.unwrap();
+        let reference = json!({"namespace": namespace, "name": name, "uid": claim["metadata"]["uid"]});
+        let mut object = json!({
+            "metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}},
+            "spec": {"accessModes": modes, "capacity": size, "claimRef": reference},
+        });
+        if state.fill.is_none() {
+            self.disks[0].lock().insert(name.into(), format!("files of {name}"));
+        }
+        self.cluster.locate(&mut object, Some("n0"));
+        Volume { is_used: true, ..state }.write_to(&mut object);
+        self.cluster.create::<PersistentVolume>("", object).await.unwrap();
+    }
+
+    pub(super) async fn ask(&self, user: &str, request: Value) -> Result<Response, Status> {
+        let user = UserInfo { name: user.into(), ..UserInfo::default() };
+        crate::respond(&self.cluster, &NoSnapshots, &user, kybern_json::from_str(&request.to_string()).unwrap()).await
+    }
+
+    pub(super) async fn wait(&self, name: &str, condition: impl Fn(&Volume) -> bool) -> Volume {
+        wait_until(name, async || {
+            let volume = self.cluster.volume(name).await.unwrap().unwrap();
+            if condition(&volume) { Ok(volume) } else { Err(json!(volume)) }
+        })
+        .await
+    }
+
+    pub(super) fn content(&self, node: usize, volume: &str) -> Option<String> {
+        self.disks[node].lock().get(volume).cloned()
+    }
+}
+
+struct NoSnapshots;
+
+#[async_trait::async_trait]
+impl SnapshotSaver for NoSnapshots {
+    async fn save(&self, _: &Target) -> anyhow::Result<String> {
+        anyhow::bail!("the test server has no snapshots")
+    }
+}
+
+pub(super) fn hash(content: &str) -> String {
+    hex::encode(digest(&SHA256, content.as_bytes()))
+}
+
+async fn start_node(cluster: &Cluster, name: &str) -> Disk {
+    let metadata = json!({"name": name, "annotations": {DIRECTORY: format!("/{name}/storage")}});
+    let node = json!({"metadata": metadata, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    cluster.create::<Node>("", node).await.unwrap();
+    let ((stream, mut frames), disk) = (cluster.api.nodes().attach(name), Disk::default());
+    let send = move |channel, frame| stream.deliver(FromNode { channel, frame: Some(frame) });
+    let (accept, own_disk) = (send.clone(), disk.clone());
+    let link = Link::new(Box::new(move |channel, body| {
+        send(
+            channel,
+            match body {
+                FrameBody::Data(Data { stream, bytes, end }) => from_node::Frame::Data(pb::Data { stream, bytes, end }),
+                FrameBody::Close(error) => from_node::Frame::Close(pb::Close { error }),
+                FrameBody::Credit(bytes) => from_node::Frame::Credit(bytes),
+            },
+        );
+        true
+    }));
+    tokio::spawn(async move {
+        while let Some(pb::ToNode { channel: id, frame: Some(frame) }) = frames.recv().await {
+            match frame {
+                to_node::Frame::Data(pb::Data { stream, bytes, end }) => {
+                    link.deliver(id, FrameBody::Data(Data { stream, bytes, end }))
+                }
+                to_node::Frame::Close(close) => link.deliver(id, FrameBody::Close(close.error)),
+                to_node::Frame::Credit(bytes) => link.deliver(id, FrameBody::Credit(bytes)),
+                to_node::Frame::Open(open) => {
+                    let Some(StreamTarget::Http(request)) = open.stream_target else { panic!("not a job") };
+                    let (job, disk) = (kybern_json::from_slice(&request.body).unwrap(), own_disk.clone());
+                    let channel = link.register(id).unwrap();
+                    accept(id, from_node::Frame::Opened(pb::Opened::default()));
+                    tokio::spawn(link::serve(channel, |session| async move {
+                        run(job, disk, session).await.map_err(Failure::new)
+                    }));
+                }
+            }
+        }
+    });
+    disk
+}
+
+async fn run(job: Job, disk: Disk, Session { mut data, .. }: Session) -> anyhow::Result<Outcome> {
+    let read = |name: &str| disk.lock().get(name).cloned().ok_or_else(|| anyhow::anyhow!("no files"));
+    match job {
+        Job::Inspect(_) => {
+            let volumes = disk.lock().keys().map(|name| VolumeUsage { name: name.clone(), bytes: Some(1) }).collect();
+            return Ok(Outcome::Inventory(Inventory { volumes, trash: Vec::new() }));
+        }
+        Job::Backup(parts) => {
+            let mut saved = Vec::new();
+            for (storage, part) in remote::connect(data, parts.len()).iter().zip(parts) {
+                let content = read(&part.volume.name)?;
+                saved.push(SavedSnapshot { id: hash(&content), ..SavedSnapshot::default() });
+                storage.write(&format!("snapshots/{}", hash(&content)), content.into()).await?;
+            }
+            return Ok(Outcome::Saved(saved));
+        }
+        Job::Restore { target, snapshot } => {
+            let content = remote::connect(data, 1)[0].read(&format!("snapshots/{snapshot}"), None).await?;
+            disk.lock().insert(target.volume.name, String::from_utf8(content.into())?);
+        }
+        Job::Send { volume, .. } => data.write_all(read(&volume.name)?.as_bytes()).await?,
+        Job::Receive { volume, commit } => {
+            let mut content = String::new();
+            data.read_to_string(&mut content).await?;
+            disk.lock().extend(commit.then_some((volume.name, content)));
+        }
+        Job::Discard(volume) => drop(disk.lock().remove(&volume.name)),
+        Job::Abort(_) | Job::Undelete(_) => {}
+    }
+    Ok(Outcome::Done)
+}
