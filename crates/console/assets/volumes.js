@@ -1,7 +1,8 @@
-// Shows where the files of volumes are, and which of them a deletion erases or leaves behind.
+// Shows the places, sizes and backups of volumes, and which files a deletion erases or leaves behind.
 
-import { apiPath, getJson } from './api.js';
+import { apiPath, getJson, sendJson } from './api.js';
 import { el } from './dom.js';
+import { formatAge, formatBytes } from './format.js';
 import { card, notice, objectLink } from './ui.js';
 
 /** @import { ObjectView } from './object.js' */
@@ -46,14 +47,69 @@ async function readVolumes(kind, { metadata, spec }) {
 }
 
 /**
- * Adds the volumes to the page of a node or a claim, if the user may read them.
+ * @typedef {object} LocalVolume A local-path volume, as `kybern volume list --json` prints it.
+ * @property {string} name
+ * @property {string} namespace
+ * @property {string} claim
+ * @property {string} node
+ * @property {string} path
+ * @property {number} requestedBytes
+ * @property {{to: string}} [moving]
+ * @property {object} [fill]
+ * @property {{usedBytes?: number, lastGoodBackup?: string, backupError?: string, fillError?: string}} status
+ */
+
+/**
+ * Describes a local-path volume's size, backup and pending operation.
+ * @param {LocalVolume} volume
+ */
+export function describeData({ requestedBytes, moving, fill, status }, now = Date.now()) {
+  const used = formatBytes(status.usedBytes);
+  return [
+    used && `${used} of ${formatBytes(requestedBytes)} used`,
+    status.lastGoodBackup ? `last good backup ${formatAge(status.lastGoodBackup, now)} ago` : 'no good backup',
+    status.backupError && `backup failed: ${status.backupError}`,
+    moving && `moving to ${moving.to}`,
+    fill && (status.fillError ?? 'waiting for its files'),
+  ].filter(Boolean).join(' · ');
+}
+
+/**
+ * Resolves to the local-path volumes of an object. This needs no permission to read PersistentVolumes.
+ * @param {string} kind
+ * @param {KubeObject} object
+ * @returns {Promise<LocalVolume[]>}
+ */
+async function readLocalVolumes(kind, { metadata: { namespace, name }, spec }) {
+  /** @type {(list: object) => Promise<LocalVolume[]>} */
+  const read = async (list) => (await sendJson('POST', '/kybern/v1/volumes', { list })).volumes;
+  switch (kind) {
+    case 'Namespace': return read({ namespace: name });
+    case 'Node': return (await read({})).filter((volume) => volume.node === name);
+    case 'PersistentVolume': return (await read({})).filter((volume) => volume.name === name);
+    case 'PersistentVolumeClaim': return (await read({ namespace })).filter((volume) => volume.name === spec.volumeName);
+    default: return [];
+  }
+}
+
+/**
+ * Adds the volumes to the page of a node, a namespace, a claim or a volume, if the user may read them.
  * @param {ObjectView} view
  */
 export async function showVolumes({ main, apiResource, object }) {
-  const volumes = await readVolumes(apiResource.knownKind, object).catch(() => []);
-  const rows = volumes.map((volume) => (
-    el('li', {}, el('div', { class: 'grow' }, objectLink(VOLUMES, volume), el('small', {}, describeVolume(volume))))
+  const [volumes, localVolumes] = await Promise.all(
+    [readVolumes, readLocalVolumes].map((read) => read(apiResource.knownKind, object).catch(() => [])),
+  );
+  /** @type {(name: string, lines: string[]) => HTMLElement} */
+  const row = (name, lines) => el('li', {}, el(
+    'div', { class: 'grow' }, objectLink(VOLUMES, { metadata: { name } }), lines.map((line) => el('small', {}, line)),
   ));
+  const rows = localVolumes.map((volume) => {
+    const place = volume.node && `: ${volume.path} on ${volume.node}`;
+    return row(volume.name, [`${volume.namespace}/${volume.claim}${place}`, describeData(volume)]);
+  });
+  const others = volumes.filter(({ metadata }) => !localVolumes.some(({ name }) => name === metadata.name));
+  rows.push(...others.map((volume) => row(volume.metadata.name, [describeVolume(volume)])));
   if (rows.length > 0) main.append(card('Volumes', el('ul', { class: 'rows' }, rows)));
 }
 

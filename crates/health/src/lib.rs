@@ -13,12 +13,14 @@ mod pods;
 mod scheduling;
 mod servers;
 mod state;
+mod volume_data;
 mod volumes;
 mod workloads;
 
 pub use nodes::is_ready;
 pub use pods::{PodCounts, count_pods};
 pub use state::{ClusterState, ServerState};
+pub use volume_data::{describe_flaws, format_bytes};
 pub use volumes::is_claim_failing;
 
 use jiff::{SignedDuration, Timestamp};
@@ -82,7 +84,7 @@ impl std::fmt::Display for Problem {
 
 /// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let finders: [fn(&ClusterState) -> Vec<Problem>; 10] = [
+    let finders: [fn(&ClusterState) -> Vec<Problem>; 11] = [
         servers::find_problems,
         nodes::find_problems,
         extensions::find_problems,
@@ -90,6 +92,7 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
         certificates::find_problems,
         manifests::find_problems,
         volumes::find_problems,
+        volume_data::find_problems,
         pods::find_problems,
         workloads::find_problems,
         load_balancers::find_problems,

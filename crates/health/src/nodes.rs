@@ -20,7 +20,7 @@ const PROBLEM_CONDITIONS: [(&str, &str, &str); 4] = [
     (
         "DiskPressure",
         "is out of disk space, so it evicts pods and accepts no new ones",
-        "free or add disk space there; volumes can exceed their size, so look at `du -sh /var/lib/kybern/storage/*`",
+        "free or add disk space there; volumes can exceed their size, so look at `kybern volume list -A`",
     ),
     (
         "MemoryPressure",

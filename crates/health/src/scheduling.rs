@@ -60,7 +60,10 @@ fn explain_volume(pod: &Value, claim_name: &str, state: &ClusterState) -> Option
     }
     let node = node_of_claim(claim, state)?;
     let name = text(&node["metadata"]["name"]);
-    let cordon = || ("is cordoned", format!("after its maintenance, run `kubectl uncordon {name}`"));
+    let cordon = || {
+        let alternative = format!("move its local-path volumes with `kybern volume move --from {name} --to NODE`");
+        ("is cordoned", format!("after its maintenance, run `kubectl uncordon {name}`, or {alternative}"))
+    };
     let (cause, remedy) = explain_state_taint(node).or_else(|| (node["spec"]["unschedulable"] == true).then(cordon))?;
     Some((format!("waits for the node {name}, which has its volume and {cause}"), remedy))
 }

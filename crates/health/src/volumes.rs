@@ -2,9 +2,9 @@
 
 use super::{ClusterState, GRACE_PERIOD, Problem, items, kubectl_args, qualified_name, text, time, truncate_message};
 use kybern_json::Value;
+use kybern_volume_api::volume::{HOSTNAME_LABEL, Volume};
 use std::collections::BTreeSet;
 
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The patch that keeps a volume's files when its claim is gone.
 const RETAIN_PATCH: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
 /// The patch that gives a volume to the next claim with the name of its former one.
@@ -45,7 +45,7 @@ pub(super) fn node_of_claim<'a>(claim: &Value, state: &'a ClusterState) -> Optio
     nodes.find(|node| node["metadata"]["labels"][HOSTNAME_LABEL] == host || node["metadata"]["name"] == host)
 }
 
-fn volume_of<'a>(claim: &Value, state: &'a ClusterState) -> Option<&'a Value> {
+pub(super) fn volume_of<'a>(claim: &Value, state: &'a ClusterState) -> Option<&'a Value> {
     state.get("persistentvolumes", "", claim["spec"]["volumeName"].as_str()?)
 }
 
@@ -64,17 +64,25 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
     match text(&claim["status"]["phase"]) {
         "Bound" if !claim["metadata"]["deletionTimestamp"].is_null() => Some(explain_deletion(claim, volume)),
         "Bound" if state.unchecked.contains("nodes") || node_of_claim(claim, state).is_some() => None,
-        "Bound" => Some((
-            format!("has its files on the node {}, which is no longer in the cluster", host_of(volume?)?),
-            format!(
-                "let that machine join again under the same name; if its disk is lost for good, start with an empty \
-                 volume: run `kubectl delete pvc {}`, and create the claim again unless a StatefulSet does",
-                kubectl_args(claim)
-            ),
-        )),
+        "Bound" => explain_lost_node(claim, volume?),
         phase if phase == "Lost" || claim["spec"]["volumeName"].is_string() => explain_binding(claim, volume, state),
         _ => explain_provisioning(claim, state),
     }
+}
+
+fn explain_lost_node(claim: &Value, volume: &Value) -> Option<(String, String)> {
+    let remedy = match Volume::from_object(volume).filter(|volume| volume.status.last_backup.is_some()) {
+        Some(volume) => format!("restore its backups with `kybern volume recover {}`", volume.data_node()),
+        None => format!(
+            "start with an empty volume: run `kubectl delete pvc {}`, and create the claim again unless a StatefulSet \
+             does",
+            kubectl_args(claim)
+        ),
+    };
+    Some((
+        format!("has its files on the node {}, which is no longer in the cluster", host_of(volume)?),
+        format!("let that machine join again under the same name; if its disk is lost for good, {remedy}"),
+    ))
 }
 
 fn explain_deletion(claim: &Value, volume: Option<&Value>) -> (String, String) {

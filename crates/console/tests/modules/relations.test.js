@@ -4,7 +4,7 @@ import { failureLog } from '../../assets/diagnosis.js';
 import { evictionLoss, isEvictable } from '../../assets/drain.js';
 import { isAbout } from '../../assets/problems.js';
 import { relatedTo } from '../../assets/relations.js';
-import { erasedVolumes } from '../../assets/volumes.js';
+import { describeData, erasedVolumes } from '../../assets/volumes.js';
 
 const API_VERSIONS = { Deployment: 'apps/v1', ReplicaSet: 'apps/v1', HTTPRoute: 'gateway.networking.k8s.io/v1' };
 const object = (kind, name, spec, metadata) => (
@@ -76,4 +76,11 @@ test('a drain skips DaemonSets, and warns of what would be lost', () => {
   assert.equal(evictionLoss(shop[6]), '');
   assert.match(evictionLoss(object('Pod', 'a', {})), /no controller/);
   assert.match(evictionLoss(object('Pod', 'a', { volumes: [{ emptyDir: {} }] }, ownedBy('Job', 'a'))), /emptyDir/);
+});
+
+test('a local volume shows its size and its last good backup', () => {
+  const describe = (status) => describeData({ requestedBytes: 2048, status }, Date.parse('2026-01-01T09:00:00Z'));
+  assert.equal(describe({ usedBytes: null, backupError: 'full' }), 'no good backup · backup failed: full');
+  const status = { usedBytes: 0, lastGoodBackup: '2026-01-01T00:00:00Z' };
+  assert.equal(describe(status), '0 B of 2 KiB used · last good backup 9h ago');
 });

@@ -1,0 +1,107 @@
+//! Finds problems with the files of local-path volumes: their size, their backups and their restores.
+
+use super::volumes::volume_of;
+use super::{ClusterState, Problem, qualified_name, truncate_message};
+use jiff::{SignedDuration, Timestamp};
+use kybern_api::meta::time::age;
+use kybern_volume_api::volume::{Backup, Volume};
+
+/// The time for which a scheduled backup may wait for those of other volumes.
+const BACKUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
+
+pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for claim in state.list("persistentvolumeclaims").iter().filter(|claim| claim["status"]["phase"] == "Bound") {
+        let Some(volume) = volume_of(claim, state).and_then(Volume::from_object) else { continue };
+        let findings = [explain_fill(&volume), explain_size(&volume), explain_backup(&volume, state.now)];
+        for (cause, remedy) in findings.into_iter().flatten() {
+            let problem = Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy);
+            problems.push(problem.about("v1", "PersistentVolumeClaim", claim));
+        }
+    }
+    problems
+}
+
+/// Formats a size with the binary units of Kubernetes, such as `1.5Gi`.
+pub fn format_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+    let exponent = bytes.max(1).ilog(1024);
+    let number = format!("{:.1}", bytes as f64 / 1024_u64.pow(exponent) as f64);
+    format!("{}{}", number.trim_end_matches(".0"), UNITS[exponent as usize])
+}
+
+/// Returns the reasons why a backup is not good.
+pub fn describe_flaws(backup: &Backup) -> String {
+    let saved = &backup.snapshot;
+    let examples = truncate_message(&saved.skipped_examples.join(", "));
+    let flaws = [
+        backup.is_damaged.then(|| "damaged".to_owned()),
+        saved.inconsistent.as_ref().map(|reason| format!("not consistent ({})", truncate_message(reason))),
+        (saved.skipped > 0).then(|| format!("incomplete ({} skipped: {examples})", saved.skipped)),
+    ];
+    flaws.into_iter().flatten().collect::<Vec<_>>().join(" and ")
+}
+
+fn explain_fill(volume: &Volume) -> Option<(String, String)> {
+    let error = truncate_message(volume.fill.as_ref().and(volume.status.fill_error.as_deref())?);
+    Some((
+        format!("cannot get its files: {error}"),
+        "fix the cause; its pods wait, and the cluster keeps trying".into(),
+    ))
+}
+
+fn explain_size(volume: &Volume) -> Option<(String, String)> {
+    let used = volume.status.used_bytes.filter(|used| *used > volume.requested_bytes && !volume.is_size_enforced)?;
+    let [used, requested] = [used, volume.requested_bytes].map(format_bytes);
+    let remedy = format!("raise its request, or remove files from {} on {}", volume.path, volume.data_node());
+    Some((format!("holds {used}, but requests only {requested}"), remedy))
+}
+
+fn explain_backup(volume: &Volume, now: Timestamp) -> Option<(String, String)> {
+    let status = &volume.status;
+    let due = status.backup_due?;
+    let cause = if let Some(error) = &status.backup_error {
+        format!("cannot be backed up: {}", truncate_message(error))
+    } else if now.duration_since(due) > BACKUP_GRACE_PERIOD && status.progress.is_none() {
+        format!("has been overdue for a backup for {}", age(now, due.as_second()))
+    } else {
+        let backup = status.last_backup.as_ref().filter(|backup| !backup.is_good())?;
+        format!("has a newest backup that is {}", describe_flaws(backup))
+    };
+    let last_good = match status.last_good_backup {
+        Some(time) => format!("its last good backup is {} old", age(now, time.as_second())),
+        None => "it has no good backup".into(),
+    };
+    let remedy = format!("fix the cause, and run `kybern volume backup -n {} {}`", volume.namespace, volume.claim);
+    Some((format!("{cause}, and {last_good}"), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::single_problem_text;
+    use super::*;
+    use kybern_json::json;
+    use kybern_volume_api::volume::{PROVISIONED_BY, PROVISIONER, STATUS};
+
+    #[test]
+    fn overfull_volumes_and_missing_backups_are_reported() {
+        let (early, now) = ("2026-01-01T00:00:00Z", "2026-01-01T09:00:00Z");
+        for (status, expected) in [
+            (json!({"usedBytes": 1024, "backupDue": now}), ""),
+            (json!({"usedBytes": 1536}), "holds 1.5Ki, but requests only 1Ki"),
+            (json!({"backupDue": early}), "overdue for a backup for 9h, and it has no good backup"),
+            (json!({"backupDue": now, "backupError": "full", "lastGoodBackup": early}), "full, and its last good"),
+            (json!({"backupDue": now, "lastBackup": {"snapshot": {"inconsistent": "busy"}}}), "not consistent (busy)"),
+            (json!({"backupError": "from before the claim opted out"}), ""),
+        ] {
+            let metadata =
+                json!({"name": "v", "annotations": {PROVISIONED_BY: PROVISIONER, STATUS: status.to_string()}});
+            let volume = json!({"metadata": metadata, "spec": {"capacity": {"storage": "1Ki"}}});
+            let claim = json!({"spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+            let objects = [("persistentvolumes", vec![volume]), ("persistentvolumeclaims", vec![claim])].into();
+            let state = ClusterState { now: now.parse().unwrap(), objects, ..ClusterState::default() };
+            let problem = single_problem_text(&find_problems(&state));
+            assert!(problem.contains(expected) && problem.is_empty() == expected.is_empty(), "{status}: {problem}");
+        }
+    }
+}
