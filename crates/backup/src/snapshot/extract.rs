@@ -1,10 +1,10 @@
 //! Extracts an object or a whole namespace from a snapshot.
 
 use super::objects::{ObjectId, find_namespace, find_object};
-use super::restorable::{protect_data, remove_system_fields};
+use super::restorable::{is_kind, protect_data, remove_system_fields};
 use super::restore::open_verified;
 use super::secret::SnapshotSecret;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use kybern_api::tree;
 use kybern_json::{Value, json};
 use kybern_support::yaml::to_printable_yaml;
@@ -51,8 +51,35 @@ pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -
 /// # Errors
 /// Fails if the snapshot cannot be read, cannot be decrypted with `secret`, or does not contain the namespace.
 pub fn extract_namespace(file: &Path, secret: Option<&SnapshotSecret>, namespace: &str) -> Result<Extracted> {
+    let NamespaceObjects { objects, changes, .. } =
+        read_namespace(file, secret, namespace)?.with_context(|| format!("it has no namespace {namespace}"))?;
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    Ok(Extracted { yaml: to_printable_yaml(&list)?, changes })
+}
+
+/// A namespace from a snapshot.
+#[derive(Debug)]
+pub struct NamespaceObjects {
+    /// The namespace, its objects and the volumes of its claims, in the order in which to create them.
+    pub objects: Vec<Value>,
+    /// The changes that were made to protect data, one line for each.
+    pub changes: Vec<String>,
+    /// True if the namespace was being deleted, so that objects may be missing.
+    pub was_terminating: bool,
+}
+
+/// Reads a namespace. Returns `None` if the snapshot does not contain it.
+///
+/// # Errors
+/// Fails if the snapshot cannot be read, or cannot be decrypted with `secret`.
+pub fn read_namespace(
+    file: &Path,
+    secret: Option<&SnapshotSecret>,
+    namespace: &str,
+) -> Result<Option<NamespaceObjects>> {
     let (mut objects, mut volumes) = find_namespace(&mut open_verified(file, secret)?, namespace)?;
-    ensure!(!objects.is_empty(), "it has no namespace {namespace}");
+    let Some(found) = objects.iter().find(|object| is_kind(object, "v1", "Namespace")) else { return Ok(None) };
+    let was_terminating = !found["metadata"]["deletionTimestamp"].is_null();
     objects.retain(needs_restoring);
     let claims = objects.iter().filter(|object| object["kind"] == "PersistentVolumeClaim");
     let volumes: Vec<Value> = claims.filter_map(|claim| volumes.remove(tree::text(claim, "spec.volumeName"))).collect();
@@ -63,8 +90,7 @@ pub fn extract_namespace(file: &Path, secret: Option<&SnapshotSecret>, namespace
         (position.unwrap_or(FIRST_KINDS.len()), object["kind"] == "ResourceQuota")
     });
     let changes = objects.iter_mut().flat_map(prepare).collect();
-    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
-    Ok(Extracted { yaml: to_printable_yaml(&list)?, changes })
+    Ok(Some(NamespaceObjects { objects, changes, was_terminating }))
 }
 
 fn prepare(object: &mut Value) -> Vec<String> {

@@ -14,6 +14,7 @@ pub mod format;
 pub mod local;
 pub mod objects;
 pub mod recovery_key;
+pub mod relocate;
 pub mod restorable;
 pub mod restore;
 pub mod retention;

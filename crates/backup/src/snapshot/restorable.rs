@@ -75,11 +75,11 @@ pub(super) fn remove_system_fields(object: &mut Value) {
     }
 }
 
-fn is_kind(object: &Value, api_version: &str, kind: &str) -> bool {
+pub(super) fn is_kind(object: &Value, api_version: &str, kind: &str) -> bool {
     object["apiVersion"] == api_version && object["kind"] == kind
 }
 
-fn remove_keys(object: &mut Value, path: &str, keys: &[&str]) {
+pub(super) fn remove_keys(object: &mut Value, path: &str, keys: &[&str]) {
     if let Some(map) = tree::at_mut(object, path).and_then(Value::as_object_mut) {
         map.retain(|key, _| !keys.contains(&key.as_str()));
     }

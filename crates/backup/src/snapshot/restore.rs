@@ -53,10 +53,37 @@ pub fn restore(
     data_dir: &Path,
     now: Timestamp,
 ) -> Result<RestoreOutcome> {
+    restore_rows(file, secret, data_dir, now, Some)
+}
+
+/// Like [`restore`], but for a cluster whose nodes are lost too. Leaves them out, and marks the local-path volumes so
+/// that they are filled from their backups.
+///
+/// # Errors
+/// Fails like [`restore`].
+pub fn restore_for_new_nodes(
+    file: &Path,
+    secret: Option<&SnapshotSecret>,
+    data_dir: &Path,
+    now: Timestamp,
+) -> Result<RestoreOutcome> {
+    restore_rows(file, secret, data_dir, now, super::relocate::to_new_nodes)
+}
+
+/// Changes a row, or leaves it out.
+type RowFilter = fn(KeyValue) -> Option<KeyValue>;
+
+fn restore_rows(
+    file: &Path,
+    secret: Option<&SnapshotSecret>,
+    data_dir: &Path,
+    now: Timestamp,
+    filter: RowFilter,
+) -> Result<RestoreOutcome> {
     check_no_cluster(&data_dir.join("server"), data_dir)?;
     let error_context = || format!("cannot restore {}", file.display());
     let reader = open_verified(file, secret).with_context(error_context)?;
-    create_server_data(data_dir, |dir| write_server_data(dir, reader, now).with_context(error_context))
+    create_server_data(data_dir, |dir| write_server_data(dir, reader, now, filter).with_context(error_context))
 }
 
 /// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `write_data` is
@@ -141,7 +168,12 @@ pub fn open_verified(file: &Path, secret: Option<&SnapshotSecret>) -> Result<Sna
     SnapshotFile::open(file)?.decrypt(secret)
 }
 
-fn write_server_data(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<RestoreOutcome> {
+fn write_server_data(
+    staging: &Path,
+    mut reader: SnapshotReader,
+    now: Timestamp,
+    filter: RowFilter,
+) -> Result<RestoreOutcome> {
     // Saving the keys also creates `staging`, with mode 700.
     reader.keys.save(&staging.join("tls"), None)?;
     let header = reader.header().clone();
@@ -153,7 +185,7 @@ fn write_server_data(staging: &Path, mut reader: SnapshotReader, now: Timestamp)
     let (mut key_count, mut old_servers) = (0, Vec::new());
     while let Some(chunk) = reader.next_chunk()? {
         for row in decode_rows(&chunk) {
-            let row = row?;
+            let Some(row) = filter(row?) else { continue };
             // Skip the old servers' leases. Otherwise those servers would count as live until the leases expire.
             if let Some(address) = row.key.strip_prefix(SERVER_LEASES) {
                 old_servers.extend(std::str::from_utf8(address).ok().and_then(|text| text.parse::<SocketAddr>().ok()));
@@ -182,20 +214,26 @@ pub fn revision_bump(created: Timestamp, now: Timestamp) -> u64 {
 
 /// Sets `timeAdded` to `now` on a node's taints. A node that was unreachable at the time of the snapshot may have
 /// recovered since, and its pods would otherwise be evicted before it can report its status.
-fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
-    let Ok(mut node) = kybern_json::from_slice::<Value>(&row.value.unpack()) else { return row };
-    let mut is_changed = false;
-    tree::for_each(&mut node, "spec.taints", |taint| {
-        if let Some(time_added) = taint.get_mut("timeAdded") {
-            *time_added = rfc3339(now).into();
-            is_changed = true;
-        }
-    });
-    if !is_changed {
-        return row;
-    }
-    if let Some(def) = kinds::by_kind("", "Node") {
-        let encoded = codec::encode(def, &node);
+fn reset_taint_times(row: KeyValue, now: Timestamp) -> KeyValue {
+    edit_row(row, "Node", |node| {
+        let mut is_changed = false;
+        tree::for_each(node, "spec.taints", |taint| {
+            if let Some(time_added) = taint.get_mut("timeAdded") {
+                *time_added = rfc3339(now).into();
+                is_changed = true;
+            }
+        });
+        is_changed
+    })
+}
+
+/// Edits a stored object of the core group. The change is kept if `edit` returns true.
+pub(super) fn edit_row(mut row: KeyValue, kind: &str, edit: impl FnOnce(&mut Value) -> bool) -> KeyValue {
+    let Ok(mut object) = kybern_json::from_slice::<Value>(&row.value.unpack()) else { return row };
+    if edit(&mut object)
+        && let Some(def) = kinds::by_kind("", kind)
+    {
+        let encoded = codec::encode(def, &object);
         row.value = codec::with_revision(&encoded, row.mod_revision).into();
         row.revision_offset = Some(encoded.revision_offset);
     }

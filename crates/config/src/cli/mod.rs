@@ -9,6 +9,7 @@ mod machine;
 mod migration;
 mod server;
 mod snapshot;
+mod volume;
 
 pub use agent::AgentArgs;
 pub use bench::{BenchCommand, HollowArgs, RuntimeArgs, TrafficCommand};
@@ -23,10 +24,14 @@ use kybern_support::kubeconfig;
 pub use machine::{CheckArgs, ConfigCommand, RoleCommandArgs, UninstallArgs};
 pub use migration::{ExportArgs, ImportArgs};
 pub use server::{RecoverArgs, ServerArgs, ServerCommand, ServerSubcommand};
-pub use snapshot::{SnapshotCommand, SnapshotDiffArgs, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
+pub use snapshot::{
+    RestoreNamespaceArgs, SnapshotCommand, SnapshotDiffArgs, SnapshotLocationArgs, SnapshotSaveArgs,
+    SnapshotSecretArgs, SnapshotSourceArgs,
+};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+pub use volume::{ClaimArgs, NamespaceArgs, ResticEnvArgs, VolumeCommand, VolumeMoveArgs, VolumeRestoreArgs};
 
 /// A Kubernetes-compatible cluster in one binary.
 #[derive(Debug, Parser)]
@@ -66,6 +71,9 @@ pub enum Command {
     /// Back up the cluster, and restore it
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// List, back up, restore, move and undelete local-path volumes
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Show who changed an object, when, and which fields
     History(HistoryArgs),
     /// Create a cluster with the objects of a Kubernetes cluster (kubeadm, k3s). Start the server afterwards

@@ -14,7 +14,14 @@ pub enum SnapshotCommand {
     Save(SnapshotSaveArgs),
     /// List the snapshots in a directory or bucket, newest first
     #[command(visible_alias = "ls")]
-    List(SnapshotLocationArgs),
+    List {
+        /// The directory or bucket.
+        #[command(flatten)]
+        location: SnapshotLocationArgs,
+        /// List the snapshots in this backup target: a directory, or s3:FILE
+        #[arg(long, value_name = "TARGET", conflicts_with_all = ["dir", "s3_config"])]
+        backup_target: Option<String>,
+    },
     /// Download a snapshot from a bucket
     Download {
         /// Name of the snapshot, as `kybern snapshot list` shows it
@@ -36,8 +43,12 @@ pub enum SnapshotCommand {
     },
     /// Restore a snapshot on this machine, which becomes the first server of a new cluster. Start the server afterwards
     Restore {
-        /// Snapshot file
-        file: PathBuf,
+        /// The snapshot.
+        #[command(flatten)]
+        source: SnapshotSourceArgs,
+        /// The nodes are lost too: forget them, and fill the local-path volumes from their backups on new nodes
+        #[arg(long)]
+        new_nodes: bool,
         /// The snapshot's passphrase or key.
         #[command(flatten)]
         secret: SnapshotSecretArgs,
@@ -45,6 +56,9 @@ pub enum SnapshotCommand {
         #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
         data_dir: PathBuf,
     },
+    /// Restore a namespace in the running cluster, with its objects and the files of its volumes. Existing objects are
+    /// kept
+    RestoreNamespace(RestoreNamespaceArgs),
     /// Delete all but the newest snapshots of each cluster in a directory or bucket
     Prune {
         /// Number of snapshots to keep
@@ -103,6 +117,39 @@ pub struct SnapshotSaveArgs {
     /// Data directory of this server, for --local
     #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
+    /// Kubeconfig of an administrator
+    #[command(flatten)]
+    pub kubeconfig: kubeconfig::KubeconfigPaths,
+}
+
+/// Selects the snapshot to restore.
+#[derive(Debug, Args)]
+pub struct SnapshotSourceArgs {
+    /// Snapshot file, or the name of a snapshot in the backup target [default: the newest one there]
+    #[arg(required_unless_present = "backup_target")]
+    pub file: Option<PathBuf>,
+    /// Read the snapshot from this backup target: a directory, or s3:FILE
+    #[arg(long, value_name = "TARGET")]
+    pub backup_target: Option<String>,
+}
+
+/// Flags of `kybern snapshot restore-namespace`.
+#[derive(Debug, Args)]
+pub struct RestoreNamespaceArgs {
+    /// Name of the namespace in the snapshot
+    pub namespace: String,
+    /// The snapshot.
+    #[command(flatten)]
+    pub source: SnapshotSourceArgs,
+    /// Another name for the restored namespace
+    #[arg(long, value_name = "NAMESPACE")]
+    pub to: Option<String>,
+    /// Give empty volumes to the claims that have no backup
+    #[arg(long)]
+    pub allow_empty: bool,
+    /// The snapshot's passphrase or key.
+    #[command(flatten)]
+    pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator
     #[command(flatten)]
     pub kubeconfig: kubeconfig::KubeconfigPaths,

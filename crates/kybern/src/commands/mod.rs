@@ -14,17 +14,20 @@ mod kubectl;
 mod migration;
 mod net;
 mod recover;
+mod restore_namespace;
 mod rotate;
 mod runtime_tools;
 mod server;
 mod service;
 mod snapshot;
 mod snapshot_diff;
+mod snapshot_source;
 mod status;
 mod support_bundle;
 mod token;
 mod uninstall;
 mod upgrade;
+mod volume;
 mod wireguard;
 
 use anyhow::{Context, Result};
@@ -49,6 +52,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         Command::Image(command) => image::run(command),
         Command::Token(command) => token::run(command),
         Command::Snapshot(command) => return snapshot::run(command),
+        Command::Volume(command) => volume::run(command),
         Command::History(args) => history::run(args),
         Command::Import(args) => migration::run_import(*args),
         Command::Export(args) => migration::run_export(&args),

@@ -2,7 +2,7 @@
 
 use super::identity::{find_resource, with_client};
 use super::recover::accepts_connections;
-use super::snapshot_diff;
+use super::{restore_namespace, snapshot_diff, snapshot_source};
 use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
 use kybern_api::environment::{Clock, SystemClock};
@@ -14,10 +14,10 @@ use kybern_backup::snapshot::format::{Header, SnapshotFile};
 use kybern_backup::snapshot::local::LocalServer;
 use kybern_backup::snapshot::objects::ObjectId;
 use kybern_backup::snapshot::recovery_key;
-use kybern_backup::snapshot::restore::restore;
+use kybern_backup::snapshot::restore::{restore, restore_for_new_nodes};
 use kybern_backup::snapshot::s3::{self, Bucket, S3Config};
 use kybern_backup::snapshot::secret::{KeyDerivation, SnapshotSecret, strip_control_characters};
-use kybern_config::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
+use kybern_config::cli::{SnapshotCommand, SnapshotSaveArgs, SnapshotSecretArgs, SnapshotSourceArgs};
 use kybern_raftstore::backup::decode_rows;
 use kybern_roles::snapshots::SNAPSHOT_API_PATH;
 use kybern_support::kubeconfig::KubeconfigPaths;
@@ -37,24 +37,20 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
             let path = save(args)?;
             bucket.map_or(Ok(()), |bucket| block_on(bucket.upload(&path)))?;
         }
-        SnapshotCommand::List(SnapshotLocationArgs { dir, s3_config: None }) => print_list(directory::list(&dir.dir)?),
-        SnapshotCommand::List(SnapshotLocationArgs { s3_config: Some(config), .. }) => {
-            print_list(block_on(open_bucket(&config)?.list())?);
-        }
+        SnapshotCommand::List { location, backup_target } => print_list(match (backup_target, location.s3_config) {
+            (Some(target), _) => block_on(snapshot_source::open_target(&target)?.list_snapshots())?,
+            (None, Some(config)) => block_on(open_bucket(&config)?.list())?,
+            (None, None) => directory::list(&location.dir.dir)?,
+        }),
         SnapshotCommand::Download { name, s3_config, dir } => download(&name, &s3_config, &dir.dir)?,
         SnapshotCommand::Verify { file, secret } => {
             let context = || format!("cannot verify {}", file.display());
             println!("{}", verify(&file, read_secret(&secret)?.as_ref()).with_context(context)?);
         }
-        SnapshotCommand::Restore { file, secret, data_dir } => {
-            let outcome = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
-            let (description, quorum_note) = (describe_snapshot(&outcome.header), quorum_note(&outcome.header));
-            println!("restored {} keys from the {description}{quorum_note}", outcome.key_count);
-            if let Some(warning) = old_cluster_warning(&outcome.old_servers) {
-                println!("{warning}");
-            }
-            println!("start this server with its former configuration, then let new servers join it");
+        SnapshotCommand::Restore { source, new_nodes, secret, data_dir } => {
+            restore_cluster(&source, read_secret(&secret)?.as_ref(), &data_dir, new_nodes)?;
         }
+        SnapshotCommand::RestoreNamespace(args) => restore_namespace::run(&args)?,
         SnapshotCommand::Prune { keep, location } => {
             let now = SystemClock::default().now();
             let deleted_names = match &location.s3_config {
@@ -74,6 +70,29 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn restore_cluster(
+    source: &SnapshotSourceArgs,
+    secret: Option<&SnapshotSecret>,
+    data_dir: &Path,
+    has_new_nodes: bool,
+) -> Result<()> {
+    let (restore, now) = (if has_new_nodes { restore_for_new_nodes } else { restore }, SystemClock::default().now());
+    let outcome = snapshot_source::find_map(source, secret, |file| restore(file, secret, data_dir, now).map(Some))?;
+    let outcome = outcome.context("found no snapshot")?;
+    let (description, quorum_note) = (describe_snapshot(&outcome.header), quorum_note(&outcome.header));
+    println!("restored {} keys from the {description}{quorum_note}", outcome.key_count);
+    if let Some(warning) = old_cluster_warning(&outcome.old_servers) {
+        println!("{warning}");
+    }
+    println!("start this server with its former configuration, then let new servers join it");
+    if has_new_nodes {
+        println!("all servers need the backup-target; once new nodes join, `kybern volume list -A` shows the restores");
+    } else if source.backup_target.is_some() {
+        println!("volumes stay on their old nodes; for each node that is lost, run `kybern volume recover NODE`");
+    }
+    Ok(())
 }
 
 /// Prints one object of a snapshot, or else the whole namespace.
@@ -128,7 +147,7 @@ fn open_bucket(config: &Path) -> Result<Bucket> {
     Bucket::new(S3Config::read(config)?)
 }
 
-fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     AsyncRuntime::current_thread()?.block_on(work)
 }
 

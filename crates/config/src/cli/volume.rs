@@ -1,0 +1,153 @@
+//! `kybern volume`: the data of local-path volumes.
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use kybern_support::kubeconfig::KubeconfigPaths;
+use std::path::PathBuf;
+
+/// `kybern volume`
+#[derive(Debug, Subcommand)]
+pub enum VolumeCommand {
+    /// List volumes with their node, real size and last good backup
+    #[command(visible_alias = "ls")]
+    List {
+        /// The claims.
+        #[command(flatten)]
+        selection: ClaimArgs,
+        /// List the deleted volumes whose files still exist
+        #[arg(long)]
+        deleted: bool,
+        /// Print JSON instead of a table
+        #[arg(long)]
+        json: bool,
+    },
+    /// Back up volumes now. Unless claims are named, also save the cluster's objects in the backup target
+    Backup(ClaimArgs),
+    /// List backups, including those of deleted claims
+    Backups {
+        /// The claims.
+        #[command(flatten)]
+        selection: ClaimArgs,
+        /// Print JSON instead of a table
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a claim from a backup. An existing claim is never overwritten
+    Restore(VolumeRestoreArgs),
+    /// Move volumes to another node. Their pods run until only the last changes are left to copy
+    Move(VolumeMoveArgs),
+    /// Recreate the volumes of a lost node from their backups, after showing how old these are
+    Recover {
+        /// The lost node
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        node: String,
+        /// New node [default: the node of each volume's next pod]
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// Kubeconfig of an administrator
+        #[command(flatten)]
+        kubeconfig: KubeconfigPaths,
+    },
+    /// Bring a deleted claim back with its files
+    Undelete {
+        /// Name of the claim, or of its PersistentVolume
+        claim: String,
+        /// Another name for the claim
+        #[arg(long, value_name = "CLAIM")]
+        to: Option<String>,
+        /// The namespace.
+        #[command(flatten)]
+        scope: NamespaceArgs,
+    },
+    /// Print the shell variables with which restic reads a claim's backups. With --key-file, this needs no cluster
+    ResticEnv(ResticEnvArgs),
+}
+
+/// Selects a cluster and a namespace.
+#[derive(Debug, Args)]
+pub struct NamespaceArgs {
+    /// Namespace [default: that of the kubeconfig's context]
+    #[arg(long, short = 'n', value_parser = NonEmptyStringValueParser::new())]
+    pub namespace: Option<String>,
+    /// The cluster.
+    #[command(flatten)]
+    pub kubeconfig: KubeconfigPaths,
+}
+
+/// Selects claims.
+#[derive(Debug, Args)]
+pub struct ClaimArgs {
+    /// Names of claims [default: all in the namespace]
+    pub claims: Vec<String>,
+    /// Select the claims of all namespaces
+    #[arg(long, short = 'A', conflicts_with_all = ["claims", "namespace"])]
+    pub all_namespaces: bool,
+    /// The namespace.
+    #[command(flatten)]
+    pub scope: NamespaceArgs,
+}
+
+/// Flags of `kybern volume restore`.
+#[derive(Debug, Args)]
+pub struct VolumeRestoreArgs {
+    /// Name of the claim that was backed up
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub claim: String,
+    /// ID from `kybern volume backups` [default: the newest good backup]
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub backup: Option<String>,
+    /// Another name for the new claim
+    #[arg(long, value_name = "CLAIM")]
+    pub to: Option<String>,
+    /// Another namespace for the new claim
+    #[arg(long, value_name = "NAMESPACE")]
+    pub to_namespace: Option<String>,
+    /// Node for the new volume [default: the node of its first pod]
+    #[arg(long)]
+    pub node: Option<String>,
+    /// The namespace of the claim that was backed up.
+    #[command(flatten)]
+    pub scope: NamespaceArgs,
+}
+
+/// Flags of `kybern volume move`.
+#[derive(Debug, Args)]
+pub struct VolumeMoveArgs {
+    /// Names of claims. The other volumes of their pods move with them
+    #[arg(required_unless_present = "from")]
+    pub claims: Vec<String>,
+    /// Move all volumes of this node, or with --namespace those of one namespace
+    #[arg(long, value_name = "NODE", conflicts_with = "claims", value_parser = NonEmptyStringValueParser::new())]
+    pub from: Option<String>,
+    /// New node
+    #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
+    pub to: Option<String>,
+    /// Also evict pods that no controller replaces
+    #[arg(long)]
+    pub force: bool,
+    /// Cancel the moves of these claims, unless their pods have been evicted
+    #[arg(long, requires = "claims", conflicts_with_all = ["from", "to", "force"])]
+    pub cancel: bool,
+    /// The namespace.
+    #[command(flatten)]
+    pub scope: NamespaceArgs,
+}
+
+/// Flags of `kybern volume restic-env`.
+#[derive(Debug, Args)]
+pub struct ResticEnvArgs {
+    /// Name of the claim, or of its PersistentVolume
+    pub claim: String,
+    /// The servers' backup target: a directory, or s3:FILE
+    #[arg(long, value_name = "TARGET")]
+    pub backup_target: String,
+    /// File with the recovery key [default: the running cluster's key]
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// The namespace.
+    #[command(flatten)]
+    pub scope: NamespaceArgs,
+}

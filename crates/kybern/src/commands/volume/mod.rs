@@ -1,0 +1,179 @@
+//! `kybern volume`: lists, backs up, restores, moves and undeletes local-path volumes.
+//!
+//! The leader does the work. A command only starts an operation and follows it, so it can be interrupted.
+
+pub(super) mod progress;
+mod restic;
+pub(super) mod tables;
+
+use super::ask_to_continue;
+use super::identity::with_client;
+use anyhow::{Context, Result, bail, ensure};
+use kybern_api::error::{Reason, Status};
+use kybern_client::http::HttpTransport;
+use kybern_config::cli::{ClaimArgs, NamespaceArgs, VolumeCommand, VolumeMoveArgs, VolumeRestoreArgs};
+use kybern_support::kubeconfig::KubeconfigPaths;
+use kybern_volume_api::request::{self, Claims, Move, Request, Response, Restore};
+use kybern_volume_api::volume::Source;
+use progress::{Operation, follow};
+
+/// Runs a `kybern volume` command.
+pub fn run(command: VolumeCommand) -> Result<()> {
+    match command {
+        VolumeCommand::List { selection, deleted: false, json } => {
+            let Response { volumes, has_target, .. } = query(&selection, Request::List)?;
+            if !has_target && !volumes.is_empty() {
+                eprintln!("volumes are not backed up, because the servers have no --backup-target");
+            }
+            print_list(&volumes, json, tables::volumes)
+        }
+        VolumeCommand::List { selection, deleted: true, json } => {
+            print_list(&query(&selection, Request::Deleted)?.deleted, json, tables::deleted)
+        }
+        VolumeCommand::Backups { selection, json } => {
+            print_list(&query(&selection, Request::Backups)?.repositories, json, tables::backups)
+        }
+        VolumeCommand::Backup(args) => with_client(&args.scope.kubeconfig, async |api| back_up(api, &args).await),
+        VolumeCommand::Restore(args) => with_client(&args.scope.kubeconfig, async |api| restore(api, &args).await),
+        VolumeCommand::Move(args) => with_client(&args.scope.kubeconfig, async |api| move_volumes(api, &args).await),
+        VolumeCommand::Recover { node, to, yes, kubeconfig } => recover(&kubeconfig, &node, to, yes),
+        VolumeCommand::Undelete { claim, to, scope } => {
+            with_client(&scope.kubeconfig, async |api| undelete(api, namespace(&scope), &claim, to.clone()).await)
+        }
+        VolumeCommand::ResticEnv(args) => restic::print_variables(&args),
+    }
+}
+
+/// Sends a request, and prints the warnings in its response.
+pub(super) async fn send(api: &HttpTransport, request: Request) -> Result<Response> {
+    let body = api.post_raw(request::PATH, kybern_json::to_vec(&request)?.into()).await?;
+    let response: Response = kybern_json::from_slice(&body).context("cannot read the server's response")?;
+    for warning in &response.warnings {
+        eprintln!("warning: {warning}");
+    }
+    Ok(response)
+}
+
+/// Returns the namespace that kubectl would use.
+fn namespace(scope: &NamespaceArgs) -> String {
+    let from_context = || {
+        let kubeconfig = scope.kubeconfig.load().ok()?;
+        let context = kubeconfig.contexts.iter().find(|context| context.name == kubeconfig.current_context)?;
+        context.entry.context.namespace.clone().filter(|name| !name.is_empty())
+    };
+    scope.namespace.clone().or_else(from_context).unwrap_or_else(|| "default".into())
+}
+
+fn selected_claims(args: &ClaimArgs) -> Claims {
+    let namespace = if args.all_namespaces { String::new() } else { namespace(&args.scope) };
+    Claims { namespace, names: args.claims.clone() }
+}
+
+fn query(args: &ClaimArgs, request: fn(Claims) -> Request) -> Result<Response> {
+    with_client(&args.scope.kubeconfig, async |api| send(api, request(selected_claims(args))).await)
+}
+
+fn print_list<T: serde::Serialize>(items: &[T], as_json: bool, table: fn(&[T]) -> String) -> Result<()> {
+    if as_json {
+        println!("{}", kybern_json::to_string_pretty(&items)?);
+    } else if items.is_empty() {
+        eprintln!("none found");
+    } else {
+        print!("{}", table(items));
+    }
+    Ok(())
+}
+
+async fn back_up(api: &HttpTransport, args: &ClaimArgs) -> Result<()> {
+    let volumes = send(api, Request::BackUp(selected_claims(args))).await.context("cannot start a backup")?.volumes;
+    let left_out = args.claims.iter().find(|name| !volumes.iter().any(|volume| volume.claim == **name));
+    let result = follow(api, volumes, Operation::Backup).await;
+    if args.claims.is_empty() {
+        match send(api, Request::Snapshot).await {
+            Ok(response) => println!("the cluster's objects are saved as {}", response.snapshot.unwrap_or_default()),
+            Err(error) if error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::Forbidden) => {
+                eprintln!("the cluster's objects are not saved, because that needs an administrator");
+            }
+            Err(error) => return Err(error.context("cannot save the cluster's objects")),
+        }
+    }
+    if let Some(name) = left_out {
+        bail!("the claim {name} was not backed up; see `kybern volume list`");
+    }
+    result
+}
+
+async fn restore(api: &HttpTransport, args: &VolumeRestoreArgs) -> Result<()> {
+    let claims = Claims { namespace: namespace(&args.scope), names: vec![args.claim.clone()] };
+    let request = Request::Restore(Restore {
+        namespace: claims.namespace.clone(),
+        claim: args.claim.clone(),
+        backup: args.backup.clone(),
+        to_namespace: args.to_namespace.clone(),
+        to_claim: args.to.clone(),
+        node: args.node.clone(),
+        manifest: None,
+    });
+    let context = || format!("cannot restore {}", args.claim);
+    let repositories = send(api, Request::Backups(claims)).await.with_context(context)?.repositories;
+    let volumes = send(api, request).await.with_context(context)?.volumes;
+    if let Some(Source::Backup { id, .. }) = volumes.iter().find_map(|volume| Some(&volume.fill.as_ref()?.source))
+        && let Some(backup) = repositories.iter().flat_map(|info| &info.backups).find(|b| b.snapshot.id == *id)
+    {
+        println!("restoring {}", tables::describe_backup(backup));
+    }
+    follow(api, volumes, Operation::Fill).await
+}
+
+async fn move_volumes(api: &HttpTransport, args: &VolumeMoveArgs) -> Result<()> {
+    let namespace =
+        if args.from.is_some() { args.scope.namespace.clone().unwrap_or_default() } else { namespace(&args.scope) };
+    let claims = Claims { namespace, names: args.claims.clone() };
+    let Some(to) = &args.to else {
+        let volumes = send(api, Request::CancelMove(claims)).await.context("cannot cancel the move")?.volumes;
+        ensure!(!volumes.is_empty(), "there is no move that can be cancelled; see `kybern volume list`");
+        return follow(api, volumes, Operation::CancelMove).await;
+    };
+    let request = Request::Move(Move { claims, from: args.from.clone(), to: to.clone(), force: args.force });
+    let volumes = send(api, request).await.context("cannot start the move")?.volumes;
+    if volumes.is_empty() {
+        println!("there is nothing to move");
+    }
+    follow(api, volumes, Operation::Move(to)).await
+}
+
+fn recover(kubeconfig: &KubeconfigPaths, node: &str, to: Option<String>, is_confirmed: bool) -> Result<()> {
+    let request = |dry_run| Request::Recover { node: node.into(), to: to.clone(), dry_run };
+    let context = || format!("cannot recover the volumes of {node}");
+    let plan = with_client(kubeconfig, async |api| send(api, request(true)).await).with_context(context)?;
+    ensure!(!plan.volumes.is_empty(), "the node {node} has no volume with a backup; see `kybern volume list -A`");
+    for volume in &plan.volumes {
+        let source = volume.status.last_backup.as_ref().map_or_else(|| "no backup".into(), tables::describe_backup);
+        println!("{}/{}: {source}", volume.namespace, volume.claim);
+    }
+    println!("Later changes to these volumes will be lost. Make sure that {node} is switched off.");
+    ensure!(is_confirmed || ask_to_continue()?, "nothing was changed");
+    with_client(kubeconfig, async |api| {
+        follow(api, send(api, request(false)).await.with_context(context)?.volumes, Operation::Fill).await
+    })
+}
+
+async fn undelete(api: &HttpTransport, namespace: String, name: &str, to: Option<String>) -> Result<()> {
+    let claims = Claims { namespace: namespace.clone(), names: Vec::new() };
+    let mut deleted = send(api, Request::Deleted(claims)).await?.deleted;
+    deleted.retain(|volume| volume.claim == name || volume.name == name);
+    let volume = match deleted.as_slice() {
+        [volume] => volume.name.clone(),
+        [] => bail!(
+            "cannot undelete {namespace}/{name}: no node reports its files; see `kybern volume list --deleted -A` and \
+             `kybern volume backups -A`"
+        ),
+        // The newest may be an empty volume that a StatefulSet has created after the mistake.
+        several => {
+            print!("{}", tables::deleted(several));
+            bail!("several deleted claims had the name {name}; name one of these volumes instead");
+        }
+    };
+    let response = send(api, Request::Undelete { volume, to }).await;
+    follow(api, response.with_context(|| format!("cannot undelete {name}"))?.volumes, Operation::Fill).await
+}

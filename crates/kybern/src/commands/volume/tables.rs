@@ -1,0 +1,115 @@
+//! Describes volumes and backups for the terminal.
+
+use jiff::Timestamp;
+use kybern_api::environment::{Clock, SystemClock};
+use kybern_api::meta::time::{age, rfc3339};
+use kybern_health::format_bytes;
+use kybern_volume_api::request::{DeletedVolume, RepositoryInfo};
+use kybern_volume_api::volume::{Backup, Volume};
+
+/// Returns the table of volumes.
+pub fn volumes(volumes: &[Volume]) -> String {
+    let rows = volumes.iter().map(|volume| {
+        [
+            volume.namespace.clone(),
+            volume.claim.clone(),
+            volume.data_node().to_owned(),
+            volume.status.used_bytes.map(format_bytes).unwrap_or_default(),
+            format_bytes(volume.requested_bytes),
+            volume.status.last_good_backup.map_or_else(|| "never".into(), ago),
+            state(volume),
+        ]
+    });
+    table(["NAMESPACE", "CLAIM", "NODE", "USED", "REQUESTED", "LAST GOOD BACKUP", "STATE"], rows)
+}
+
+/// Returns the table of deleted volumes.
+pub fn deleted(volumes: &[DeletedVolume]) -> String {
+    let rows = volumes.iter().cloned().map(|volume| {
+        let size = volume.bytes.map(format_bytes).unwrap_or_default();
+        [volume.namespace, volume.claim, volume.name, volume.node, size, ago(volume.deleted), rfc3339(volume.expires)]
+    });
+    table(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "USED", "DELETED", "KEPT UNTIL"], rows)
+}
+
+/// Returns the table of backups.
+pub fn backups(repositories: &[RepositoryInfo]) -> String {
+    let rows = repositories.iter().flat_map(|info| {
+        info.backups.iter().map(move |backup| {
+            let (id, size) = (info.id.clone(), format_bytes(backup.snapshot.bytes));
+            [id.namespace, id.claim, short_id(backup), rfc3339(backup.time), size, id.volume, quality(backup)]
+        })
+    });
+    table(["NAMESPACE", "CLAIM", "ID", "CREATED", "SIZE", "VOLUME", "STATE"], rows)
+}
+
+/// Returns the running operation with its progress, or else the volume's most important problem.
+pub fn state(volume: &Volume) -> String {
+    let status = &volume.status;
+    let progress = status.progress.as_ref().map(|progress| match (progress.bytes, progress.total_bytes) {
+        (0, 0) => progress.step.clone(),
+        (bytes, 0) => format!("{}, {}", progress.step, format_bytes(bytes)),
+        (bytes, total) => format!("{}, {} of {}", progress.step, format_bytes(bytes), format_bytes(total)),
+    });
+    if let Some(moving) = &volume.moving {
+        return format!("moving to {}: {}", moving.to, progress.as_deref().unwrap_or("waiting"));
+    }
+    let labelled = |label: &str, error: &Option<String>| error.as_ref().map(|error| format!("{label}: {error}"));
+    let fill = volume.fill.as_ref().map(|fill| if fill.node.is_some() { "its files" } else { "a pod" });
+    let states = [
+        progress,
+        labelled("cannot be filled", &status.fill_error),
+        fill.map(|awaited| format!("waiting for {awaited}")),
+        volume.backup_request.as_ref().map(|_| "waiting for its backup".into()),
+        labelled("backup failed", &status.backup_error),
+        labelled("last backup", &status.last_backup.as_ref().filter(|backup| !backup.is_good()).map(quality)),
+        labelled("move failed", &status.move_error),
+        (status.used_bytes > Some(volume.requested_bytes)).then(|| "larger than requested".into()),
+    ];
+    states.into_iter().flatten().next().unwrap_or_else(|| "ok".into())
+}
+
+/// Returns a backup's ID, age and quality.
+pub fn describe_backup(backup: &Backup) -> String {
+    format!("backup {} from {} ({}, {})", short_id(backup), ago(backup.time), rfc3339(backup.time), quality(backup))
+}
+
+/// Returns `good`, or the flaws of a backup.
+pub fn quality(backup: &Backup) -> String {
+    if backup.is_good() { "good".into() } else { kybern_health::describe_flaws(backup) }
+}
+
+/// Returns a backup's ID as restic shows it.
+pub fn short_id(backup: &Backup) -> String {
+    backup.snapshot.id.chars().take(8).collect()
+}
+
+fn ago(time: Timestamp) -> String {
+    format!("{} ago", age(SystemClock::default().now().max(time), time.as_second()))
+}
+
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let to_cell = |text: String| if text.is_empty() { "-".into() } else { text.replace(['\n', '\t'], " ") };
+    let rows: Vec<[String; N]> =
+        std::iter::once(header.map(str::to_owned)).chain(rows.map(|row| row.map(to_cell))).collect();
+    let widths: [usize; N] = std::array::from_fn(|i| rows.iter().map(|row| row[i].len()).max().unwrap_or_default());
+    let mut text = String::new();
+    for row in &rows {
+        let cells: Vec<String> =
+            row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.len())).collect();
+        text += cells.join("  ").trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_a_cell_cannot_add_a_row() {
+        let rows = [["long", "a\nb"], ["", "c"]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(["A", "B"], rows.into_iter()), "A     B\nlong  a b\n-     c\n");
+    }
+}
