@@ -14,6 +14,8 @@ provide DOCKER_REGISTRY program_in docker-registry debian_programs docker-regist
 provide ETCD_PROGRAMS debian_programs etcd etcd-server etcd-client
 # A stand-in for S3, for backup.rs.
 provide MOTO_SERVER program_in moto_server python_programs moto 'moto[server]==5.*'
+# For volume_backups.rs.
+provide RESTIC program_in restic debian_programs restic restic
 # For clients.rs and rolling.rs.
 mapfile -t requirements <tests/clients/python/requirements.txt
 provide KYBERN_PYTHON program_in python python_programs python-client "${requirements[@]}"

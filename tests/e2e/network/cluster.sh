@@ -15,12 +15,12 @@ finish() {
   exit $code
 }
 
-# Creates a cluster with two nodes, which is deleted when the test ends: NAME FLAG...
+# Creates a cluster with two nodes by default, which is deleted when the test ends: NAME FLAG...
 start_cluster() {
   cluster=$1
   "$KYBERN" dev delete --name "$cluster" >/dev/null
   trap finish EXIT
-  create "$@" --nodes 2
+  create "$1" --nodes 2 "${@:2}"
   "$KYBERN" image import --name "$cluster" "$(deploy/web-image.sh)"
 }
 

@@ -66,6 +66,7 @@ mod storage;
 mod storage_objects;
 mod streams;
 mod upgrade;
+mod volume_backups;
 mod volume_files;
 mod volumes;
 mod workloads;

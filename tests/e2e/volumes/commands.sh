@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Backs up, restores, clones, moves and undeletes a volume, and compares its files after each step.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+. tests/e2e/volumes/common.sh
+
+# Creates a claim from a data source, and a pod that prints its page: NAME DATA_SOURCE
+create_reader() {
+  kubectl create --validate=false -n site -f - <<YAML
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 100Mi}}, dataSourceRef: {$2}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: $1}
+spec:
+  restartPolicy: Never
+  containers:
+  - {name: main, image: "kybern.local/web:1", command: [cat, /v/index.html], volumeMounts: [{name: v, mountPath: /v}]}
+  volumes: [{name: v, persistentVolumeClaim: {claimName: $1}}]
+YAML
+}
+
+start_cluster "${CLUSTER:-e2evol}" --servers 1 "--server-arg=--backup-target=$target"
+create_site
+
+say "back up, and read the backup with restic"
+kybern volume backup -A
+kybern snapshot key >"$scratch/recovery.key"
+prints ' ago ' kybern volume list -n site
+check_site_with_restic
+
+say "a tenant reaches only its own backups"
+kybern kubeconfig create tenant --data-dir "/var/lib/kybern/dev/$cluster/server-1" --output "$scratch/tenant"
+kubectl create rolebinding tenant --clusterrole edit --user tenant
+eventually prints 'none found' kybern volume backups --kubeconfig "$scratch/tenant"
+refuses tenant kybern volume backups -n site --kubeconfig "$scratch/tenant"
+refuses tenant kybern volume restore -n site pages --to-namespace default --kubeconfig "$scratch/tenant"
+
+say "restore a claim, and copy the namespace"
+refuses exists kybern volume restore -n site pages
+kybern volume restore -n site pages --to earlier --node node-2
+has_site_files site earlier
+[ "$(stat -c %b "$(volume_field site earlier path)/sparse")" -lt 8192 ] || die "a sparse file has lost its hole"
+restore_namespace site --to copy
+expect_site copy
+prints ': 0 created' restore_namespace site --to copy
+
+say "fill claims from a backup and from a claim"
+create_reader from-backup 'apiGroup: volumes.kybern.io, kind: VolumeBackup, name: pages'
+create_reader from-claim 'kind: PersistentVolumeClaim, name: pages'
+for claim in from-backup from-claim; do
+  eventually prints Welcome kubectl logs -n site $claim
+  has_site_files site $claim
+done
+
+say "move"
+node=$(other_node site pages)
+kybern volume move -n site pages --to "$node"
+expect_site site
+prints "$node" kubectl get pods -n site -l app=web -o wide
+
+say "undelete"
+kubectl delete -n site pvc earlier
+eventually prints earlier kybern volume list -n site --deleted
+kybern volume undelete -n site earlier
+has_site_files site earlier
+
+say "restore a deleted namespace, although the newest snapshot lacks it"
+kubectl delete namespace site --timeout 120s
+kybern volume backup -n default
+restore_namespace site
+expect_site site
+say "passed in $SECONDS s"

@@ -1,0 +1,99 @@
+# shellcheck shell=bash
+# Sourced in the repository's root directory by the tests of volume backups. KYBERN selects the program, RESTIC the
+# restic program, and CLUSTER the name of the dev cluster.
+. tests/e2e/network/cluster.sh
+. tests/support/prerequisites.sh
+provide RESTIC program_in restic debian_programs restic restic
+export LC_ALL=C
+target=$scratch/target
+mkdir "$target"
+mkdir -m 777 "$scratch/acknowledged"
+
+kybern() { timeout 600 "$KYBERN" "$@"; }
+dev() { kybern dev "$1" --name "$cluster" "${@:2}"; }
+restore_namespace() { kybern snapshot restore-namespace --backup-target "$target" "$@"; }
+
+# Succeeds if a command fails and its output contains a text: TEXT COMMAND...
+refuses() { prints "$1" fails "${@:2}"; }
+
+# Prints a field of a claim's volume: NAMESPACE CLAIM FIELD
+volume_field() { kybern volume list --json -n "$1" "$2" | sed -n "s/^    \"$3\": \"\(.*\)\",$/\1/p" | grep .; }
+other_node() { if [ "$(volume_field "$1" "$2" node)" = node-1 ]; then echo node-2; else echo node-1; fi; }
+
+# Prints the names, contents and attributes of all files: DIRECTORY
+describe_files() { python3 tests/e2e/volumes/files.py describe "$1"; }
+has_site_files() { describe_files "$(volume_field "$1" "$2" path)" | diff "$scratch/site-files" -; } # NAMESPACE CLAIM
+
+# Runs restic with only the target and the recovery key: NAMESPACE CLAIM ARGUMENT...
+restic() (
+  variables=$(KUBECONFIG=/dev/null kybern volume restic-env -n "$1" "$2" --backup-target "$target" \
+    --key-file "$scratch/recovery.key") || return
+  eval "$variables"
+  timeout 600 "$RESTIC" --no-cache --no-lock --quiet "${@:3}"
+)
+
+check_site_with_restic() {
+  restic site pages check --read-data
+  restic site pages restore latest --target "$scratch/from-restic"
+  # restic does not restore the attributes of the top directory.
+  diff <(tail -n +2 "$scratch/site-files") <(describe_files "$scratch/from-restic" | tail -n +2)
+}
+
+# Creates the namespace `site` with a web server, whose volume has every kind of file.
+create_site() {
+  local path
+  kubectl create namespace site
+  kubectl create --validate=false -n site -f tests/e2e/volumes/site.yaml
+  kubectl rollout status -n site deployment/web --timeout 120s
+  path=$(volume_field site pages path)
+  python3 tests/e2e/volumes/files.py create "$path"
+  describe_files "$path" >"$scratch/site-files"
+}
+
+# The pod reads the page only as it starts, so this fails if it has started before its files were back: NAMESPACE
+expect_site() {
+  kubectl rollout status -n "$1" deployment/web --timeout 120s
+  eventually prints Welcome kubectl logs -n "$1" deployment/web
+  has_site_files "$1" pages
+}
+
+import_database_image() { kybern image import --name "$cluster" "$(tests/ecosystem/patroni/image.sh)"; }
+
+# Creates the namespace `db` with a pod that keeps writing to PostgreSQL and SQLite: [MEGABYTES]
+create_databases() {
+  import_database_image
+  kubectl create namespace db
+  kubectl create -n db configmap script --from-file tests/e2e/volumes/databases.py --from-literal "megabytes=${1:-4}"
+  sed "s|SCRATCH|$scratch|" tests/e2e/volumes/databases.yaml | kubectl create --validate=false -n db -f -
+  expect_writes db
+}
+
+count_writes() { wc -l 2>/dev/null <"$scratch/acknowledged/$1" || echo 0; }
+
+# Waits until both databases have accepted new writes: NAMESPACE
+expect_writes() {
+  local before deadline=$((SECONDS + 240))
+  before=$(count_writes "$1")
+  until [ "$(count_writes "$1")" -gt $((before + 4)) ]; do
+    if [ $SECONDS -gt $deadline ]; then
+      kybern volume list -A && kubectl describe -n "$1" pod db-0 && kubectl logs -n "$1" db-0 --tail 30
+      die "the databases in $1 accept no writes"
+    fi
+    sleep 0.5
+  done
+}
+
+# Remembers the writes that the databases in `db` have acknowledged so far: NAME
+note_writes() { head -n "$(count_writes db)" "$scratch/acknowledged/db" | cut -d ' ' -f 1,2 | sort >"$scratch/$1"; }
+
+# Checks that both databases run, pass their own checks, and have the remembered writes: NAMESPACE NAME
+check_databases() {
+  local lost
+  expect_writes "$1"
+  eventually kubectl exec -n "$1" db-0 -- sh -c :
+  kubectl exec -n "$1" db-0 -- python3 /script/databases.py check | sort >"$scratch/stored"
+  [ -s "$scratch/$2" ] || die "no write was acknowledged"
+  lost=$(comm -23 "$scratch/$2" "$scratch/stored")
+  [ -z "$lost" ] || die "$1 lacks $(wc -l <<<"$lost") acknowledged writes"
+  echo "ok: the databases in $1 pass their checks, and have all $(wc -l <"$scratch/$2") acknowledged writes"
+}
