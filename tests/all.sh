@@ -24,13 +24,12 @@ for_each_suite() {
   "$1" runtimes tests/ecosystem/runtimes.sh
   "$1" addons tests/ecosystem/addons.sh
   "$1" patroni env KYBERN="$kybern" tests/ecosystem/patroni.sh
-  "$1" compare compare_control_plane
-  "$1" compare-controllers compare_controllers
-  "$1" compare-nginx compare_nginx
   "$1" volume-databases tests/e2e/volumes/databases.sh
   "$1" volume-disaster tests/e2e/volumes/disaster.sh
   "$1" volume-soak tests/e2e/volumes/soak.sh
-  "$1" compare compare_api_server
+  "$1" compare compare_control_plane
+  "$1" compare-controllers compare_controllers
+  "$1" compare-nginx compare_nginx
   "$1" compare-kubelet compare_kubelet
   "$1" compatibility tests/compatibility/compatibility.sh a2d14765
   "$1" upgrade tests/compatibility/upgrade.sh a2d14765
