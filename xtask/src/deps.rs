@@ -199,7 +199,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "control-plane",
         ],
     ),
-    ("health", &["api", "authn", "client", "manifests", "scheduler", "upgrade"]),
+    ("health", &["api", "authn", "client", "manifests", "scheduler", "upgrade", "volume-api"]),
     (
         "dev-cluster",
         &[

@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Opens the value of `--backup-target`.
 pub fn open_target(text: &str) -> Result<Target> {
-    Target::new(TargetConfig::parse(text)?)
+    Target::new(TargetConfig::parse(text).context("cannot use --backup-target")?)
 }
 
 /// Passes the selected snapshots to `read`, newest first, until it returns a value.

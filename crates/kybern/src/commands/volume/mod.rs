@@ -14,7 +14,6 @@ use kybern_client::http::HttpTransport;
 use kybern_config::cli::{ClaimArgs, NamespaceArgs, VolumeCommand, VolumeMoveArgs, VolumeRestoreArgs};
 use kybern_support::kubeconfig::KubeconfigPaths;
 use kybern_volume_api::request::{self, Claims, Move, Request, Response, Restore};
-use kybern_volume_api::volume::Source;
 use progress::{Operation, follow};
 
 /// Runs a `kybern volume` command.
@@ -104,9 +103,8 @@ async fn back_up(api: &HttpTransport, args: &ClaimArgs) -> Result<()> {
 }
 
 async fn restore(api: &HttpTransport, args: &VolumeRestoreArgs) -> Result<()> {
-    let claims = Claims { namespace: namespace(&args.scope), names: vec![args.claim.clone()] };
     let request = Request::Restore(Restore {
-        namespace: claims.namespace.clone(),
+        namespace: namespace(&args.scope),
         claim: args.claim.clone(),
         backup: args.backup.clone(),
         to_namespace: args.to_namespace.clone(),
@@ -114,12 +112,8 @@ async fn restore(api: &HttpTransport, args: &VolumeRestoreArgs) -> Result<()> {
         node: args.node.clone(),
         manifest: None,
     });
-    let context = || format!("cannot restore {}", args.claim);
-    let repositories = send(api, Request::Backups(claims)).await.with_context(context)?.repositories;
-    let volumes = send(api, request).await.with_context(context)?.volumes;
-    if let Some(Source::Backup { id, .. }) = volumes.iter().find_map(|volume| Some(&volume.fill.as_ref()?.source))
-        && let Some(backup) = repositories.iter().flat_map(|info| &info.backups).find(|b| b.snapshot.id == *id)
-    {
+    let volumes = send(api, request).await.with_context(|| format!("cannot restore {}", args.claim))?.volumes;
+    for backup in volumes.iter().filter_map(|volume| volume.status.last_backup.as_ref()) {
         println!("restoring {}", tables::describe_backup(backup));
     }
     follow(api, volumes, Operation::Fill).await

@@ -45,7 +45,8 @@ impl Pending {
         if stall.is_none() {
             self.active_at = Instant::now();
         }
-        let result = outcome(volume, operation).or(stall.filter(|_| self.active_at.elapsed() > STALL_TIMEOUT));
+        let result =
+            outcome(&self.volume, volume, operation).or(stall.filter(|_| self.active_at.elapsed() > STALL_TIMEOUT));
         let state = tables::state(volume);
         if result.is_none() && state != self.reported_state && self.reported_at.elapsed() > REPORT_INTERVAL {
             eprintln!("{}/{}: {state}", volume.namespace, volume.claim);
@@ -91,10 +92,10 @@ async fn poll(api: &HttpTransport, claims: &Claims) -> Result<Vec<Volume>> {
 }
 
 /// Returns the message for an operation that has ended.
-fn outcome(volume: &Volume, operation: Operation<'_>) -> Option<Result<String, String>> {
+fn outcome(before: &Volume, volume: &Volume, operation: Operation<'_>) -> Option<Result<String, String>> {
     let node = &volume.node;
     match operation {
-        Operation::Backup => volume.backup_request.is_none().then(|| backup_outcome(volume)),
+        Operation::Backup => volume.backup_request.is_none().then(|| backup_outcome(before, volume)),
         Operation::Fill => volume.fill.is_none().then(|| Ok(format!("ready on {node}"))),
         Operation::Move(_) | Operation::CancelMove if volume.moving.is_some() => None,
         Operation::CancelMove => Some(Ok(format!("is on {node}"))),
@@ -105,11 +106,12 @@ fn outcome(volume: &Volume, operation: Operation<'_>) -> Option<Result<String, S
     }
 }
 
-fn backup_outcome(volume: &Volume) -> Result<String, String> {
+fn backup_outcome(before: &Volume, volume: &Volume) -> Result<String, String> {
     if let Some(error) = &volume.status.backup_error {
         return Err(format!("the backup has failed: {error}"));
     }
-    let backup = volume.status.last_backup.as_ref().filter(|_| volume.fill.is_none()).ok_or("no backup was made")?;
+    let is_new = volume.status.last_backup != before.status.last_backup;
+    let backup = volume.status.last_backup.as_ref().filter(|_| is_new).ok_or("no backup was made")?;
     let (id, saved) = (tables::short_id(backup), &backup.snapshot);
     let [size, added] = [saved.bytes, saved.added_bytes].map(format_bytes);
     let summary = format!("saved backup {id}: {size}, {added} added, pods paused for {} ms", saved.pause_millis);
@@ -136,7 +138,7 @@ mod tests {
             let (mut volume, mut backup) = (Volume::default(), Backup::default());
             change(&mut volume, &mut backup);
             volume.status.last_backup = Some(backup);
-            outcome(&volume, Operation::Backup).map(|result| result.is_ok())
+            outcome(&Volume::default(), &volume, Operation::Backup).map(|result| result.is_ok())
         };
         assert_eq!(result(|_, _| {}), Some(true));
         assert_eq!(result(|volume, _| volume.backup_request = Some("1".into())), None);
@@ -148,7 +150,7 @@ mod tests {
     #[test]
     fn a_move_that_ends_on_the_old_node_has_failed() {
         let volume = Volume { node: "a".into(), ..Volume::default() };
-        assert!(matches!(outcome(&volume, Operation::Move("a")), Some(Ok(_))));
-        assert!(matches!(outcome(&volume, Operation::Move("b")), Some(Err(_))));
+        assert!(matches!(outcome(&Volume::default(), &volume, Operation::Move("a")), Some(Ok(_))));
+        assert!(matches!(outcome(&Volume::default(), &volume, Operation::Move("b")), Some(Err(_))));
     }
 }
