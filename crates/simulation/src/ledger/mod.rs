@@ -16,6 +16,8 @@ use tokio::sync::{mpsc, watch};
 
 /// The revision of the first commit. An empty store has the one before it.
 const FIRST_COMMIT: u64 = 2;
+/// It is longer than a server pauses.
+const RECORDING_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A committed transaction.
@@ -108,8 +110,12 @@ impl Ledger {
 
     /// Waits until a revision is recorded. A server may respond just before that.
     async fn wait_for(&self, revision: u64) {
-        if self.revision() < revision {
-            _ = self.history.subscribe().wait_for(|history| history.revision() >= revision).await;
+        while self.revision() < revision {
+            let mut history = self.history.subscribe();
+            let recorded = async { history.wait_for(|history| history.revision() >= revision).await.is_ok() };
+            if tokio::time::timeout(RECORDING_TIMEOUT, recorded).await.is_err() {
+                self.report("", format!("a server uses revision {revision}, which none has applied"));
+            }
         }
     }
 

@@ -1,5 +1,5 @@
 //! Starts and ends faults at random. Each kind has a schedule of its own, so faults overlap. Each is also left out of
-//! half of the seeds, because one fault can hide the effects of another.
+//! many seeds, because one fault can hide the effects of another.
 
 use super::{Fault, FaultKind, WATCH_GROUPS};
 use crate::cluster::Cluster;
@@ -44,9 +44,11 @@ const WEBHOOK_RESOURCES: [&[&str]; 6] = [
 /// Starts random faults for `duration`. Returns when all have ended and the servers have caught up.
 pub(crate) async fn inject(cluster: &Arc<Cluster>, duration: Duration) -> Result<(), String> {
     let (end, processes, mut schedules) = (Instant::now() + duration, Mutex::new(()), Vec::new());
+    let one_in = *cluster.random().choose(&[2, 4, 10]);
     for (kind, max_gap, max_duration) in SCHEDULES {
         let mut random = cluster.random();
-        if random.one_in(2) {
+        // Cutting off nodes delays no cache, so it also suits the calm seeds, whose checks are the strictest.
+        if random.one_in(if kind == FaultKind::NodeCutOff { 2 } else { one_in }) {
             schedules.push(Schedule { cluster, kind, random, max_gap, max_duration, end }.run(&processes));
         }
     }
