@@ -291,6 +291,7 @@ impl Agent {
         tasks: &AgentTasks,
     ) -> NodeObject {
         let status_updater = NodeStatusUpdater {
+            node_info: crate::node::status::read_node_info,
             config: self.config.clone(),
             capacity: node.capacity.clone(),
             allocatable: node.allocatable.clone(),

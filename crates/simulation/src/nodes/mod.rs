@@ -131,6 +131,7 @@ impl Machine {
             devices: watch::channel(BTreeMap::new()).1,
             features: Default::default(),
             warning: None,
+            node_info: |runtime| json!({"containerRuntimeVersion": runtime, "bootID": "simulated"}),
         }
     }
 

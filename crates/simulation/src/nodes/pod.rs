@@ -113,7 +113,7 @@ impl SimulatedPod {
 
     /// Returns false if the action has no effect on an imaginary container.
     fn run_action(&mut self, machine: &mut Machine, pod: &Pod, action: &Action, now: Timestamp) -> bool {
-        machine.last_id += 1;
+        machine.last_id = machine.last_id.wrapping_add(1);
         let id = machine.last_id.to_string();
         match action {
             Action::CreateSandbox(attempt) => {

@@ -98,6 +98,8 @@ pub struct NodeStatusUpdater {
     pub features: RuntimeFeatures,
     /// A problem that keeps the node from running some pods. It is appended to the Ready condition's message.
     pub warning: Option<&'static str>,
+    /// Returns `status.nodeInfo`, given the runtime's version.
+    pub node_info: fn(&str) -> Value,
 }
 
 fn nodes_resource() -> Resource {
@@ -222,8 +224,7 @@ impl NodeStatusUpdater {
     async fn wait_after_restart(&mut self) {
         let Ok(object) = self.writer.transport().get(&nodes_resource(), "", &self.config.name).await else { return };
         let node: Value = object.tree().unwrap_or_default();
-        let boot_id = std::fs::read_to_string(BOOT_ID_FILE).unwrap_or_default();
-        if kybern_api::tree::text(&node, "status.nodeInfo.bootID") != boot_id.trim() {
+        if node["status"]["nodeInfo"]["bootID"] != (self.node_info)("")["bootID"] {
             return;
         }
         let is_true = |condition_type: &str| {
@@ -341,7 +342,7 @@ impl NodeStatusUpdater {
         new["runtimeHandlers"] = runtime_handlers(&self.features);
         new["features"] = json!({ "supplementalGroupsPolicy": self.features.supplemental_groups_policy });
         new["declaredFeatures"] = self.declared_features().into();
-        new["nodeInfo"] = node_info(&version, MemInfo::read().swap);
+        new["nodeInfo"] = (self.node_info)(&version);
         new["conditions"] = conditions(&old, health, self.clock.now());
         let Some(diff) = create_merge_patch(&old, &new) else { return Ok(old) };
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
@@ -432,6 +433,11 @@ fn system_uuid(read: impl Fn(&str) -> String) -> String {
     // Strings in the device tree end with a NUL byte.
     let mut ids = FILES.into_iter().map(|file| read(file).trim_end_matches('\0').to_owned());
     ids.find(|id| !id.is_empty()).unwrap_or_default()
+}
+
+/// Returns this machine's `status.nodeInfo`.
+pub(crate) fn read_node_info(runtime_version: &str) -> Value {
+    node_info(runtime_version, MemInfo::read().swap)
 }
 
 fn node_info(runtime_version: &str, swap_bytes: i64) -> Value {

@@ -21,6 +21,7 @@ fn updater(api: &MemoryApi, runtime: Arc<FakeRuntime>) -> NodeStatusUpdater {
         devices: watch::channel(DeviceCounts::new()).1,
         features: RuntimeFeatures::default(),
         warning: None,
+        node_info: read_node_info,
     }
 }
 
