@@ -8,8 +8,10 @@ cases:
   - name: one range of each family
     key: c
     want:
-      - {patch: nodes c, with: {spec: {podCIDR: 10.42.2.0/24, podCIDRs: [10.42.2.0/24, "fd42:0:0:1::/64"]}}}
-      - event: "Normal RegisteredNode: Node c event: Registered Node c in Controller"
+      - groups:
+          - - {patch: nodes c, with: {spec: {podCIDR: 10.42.2.0/24, podCIDRs: [10.42.2.0/24, "fd42:0:0:1::/64"]}}}
+            - event: "Normal RegisteredNode: Node c event: Registered Node c in Controller"
   - name: a node keeps its existing ranges
     key: b
+    without: [Node c]
     want: []
