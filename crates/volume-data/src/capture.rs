@@ -19,8 +19,8 @@ use std::io::{self, BufReader, BufWriter, Seek};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The maximum number of rounds before the writers are frozen.
-const MAX_ROUNDS: usize = 3;
+/// The maximum number of rounds between the preparation and the freeze.
+const MAX_ROUNDS: usize = 2;
 /// A round that copies less than this is the last one before the writers are frozen.
 const SMALL_ROUND_BYTES: u64 = 16 << 20;
 
@@ -39,9 +39,14 @@ pub(crate) struct Moment {
 /// Captures `volumes`. If that fails, the result says so, and lists the live files.
 pub(crate) fn run(volumes: &[Volume], options: &Capture) -> Moment {
     parent::start_phase(Phase::Capturing, 0);
+    // The longest round comes before the preparation, which may lock a database.
+    let staging = Staging::new(options)
+        .and_then(|mut staging| process::at_low_priority(|| staging.copy_ahead(volumes, 1)).map(|_| staging));
     let inconsistent = parent::pause(PauseStep::Prepare).err();
     let mut moment = Moment { time: process::now(), pause_millis: 0, inconsistent, volumes: Vec::new() };
-    let captured = Staging::new(options).and_then(|mut staging| staging.capture(volumes, &mut moment));
+    // Freeing the copies takes time, so it waits for the thaw.
+    let mut kept = None;
+    let captured = staging.and_then(|staging| kept.insert(staging).capture(volumes, &mut moment));
     let thawed = parent::pause(PauseStep::Thaw);
     moment.volumes = captured.unwrap_or_else(|error| {
         moment.inconsistent.get_or_insert_with(|| format!("cannot copy the files that are changing: {error}"));
@@ -101,12 +106,12 @@ impl<'a> Staging<'a> {
 
     /// Leaves the writers frozen, unless nothing has changed.
     fn capture(&mut self, volumes: &[Volume], moment: &mut Moment) -> io::Result<Vec<Option<Items>>> {
-        if !process::at_low_priority(|| self.copy_ahead(volumes))? {
+        if !process::at_low_priority(|| self.copy_ahead(volumes, MAX_ROUNDS))? {
             return Ok(volumes.iter().map(|_| None).collect());
         }
         self.torn_file = None;
-        moment.time = process::now();
         let frozen = parent::pause(PauseStep::Freeze(self.options.max_pause));
+        moment.time = process::now();
         let manifests = volumes.iter().map(|volume| self.record(volume)).collect();
         moment.pause_millis = process::now().as_millisecond().abs_diff(moment.time.as_millisecond());
         let torn = self.torn_file.take().map(|path| format!("{path} changed while its writers were frozen"));
@@ -116,9 +121,9 @@ impl<'a> Staging<'a> {
 
     /// Copies the changed files while the writers run. Returns false if all entries are stored. Then none of them has
     /// changed between the caller's pass and this one, because a removal would have changed its directory.
-    fn copy_ahead(&mut self, volumes: &[Volume]) -> io::Result<bool> {
+    fn copy_ahead(&mut self, volumes: &[Volume], rounds: usize) -> io::Result<bool> {
         let mut has_changes = false;
-        for _ in 0..MAX_ROUNDS {
+        for _ in 0..rounds {
             self.copied_bytes = 0;
             for item in volumes.iter().flat_map(|(source, stored)| source.walk(stored.clone())) {
                 has_changes |= !is_stored(&item);

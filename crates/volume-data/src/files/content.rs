@@ -11,7 +11,12 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
+const LEASE_WAIT: Duration = Duration::from_millis(10);
+/// The limit for a whole job: a minute. The kernel would wait 45 seconds for each file.
+const MAX_LEASE_WAITS: u32 = 6000;
 /// nix lacks this constant for musl.
 const XFS_MAGIC: FsType = FsType(0x5846_5342);
 
@@ -93,18 +98,28 @@ impl Item {
         if !metadata.is_file() || metadata.ino() != self.entry.version.inode {
             return Err(Errno::NOENT.into());
         }
-        let path = walk::descriptor_path(&handle);
-        let file = match rustix::fs::open(path.as_str(), OFlags::NOATIME | OFlags::CLOEXEC, Mode::empty()) {
-            Err(Errno::PERM) => File::open(path)?,
-            opened => File::from(opened?),
-        };
-        let extent = Extent { file: Arc::new(file), start: 0, length };
+        let extent = Extent { file: Arc::new(reopen(&handle)?), start: 0, length };
         if self.is_stable {
             // This takes the inode's lock, and so waits for a slow write that has set the times long ago.
             extent.next_data(0);
             tracking.write_back(&extent.file)?;
         }
         Ok(extent)
+    }
+}
+
+/// Opens a file for reading. If a pod has a lease on it, as Samba does, the attempt asks the pod to give that up.
+fn reopen(handle: &File) -> io::Result<File> {
+    static LEASE_WAITS: AtomicU32 = AtomicU32::new(0);
+    let mut flags = OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    loop {
+        match rustix::fs::open(walk::descriptor_path(handle), flags, Mode::empty()) {
+            Err(Errno::PERM) if flags.contains(OFlags::NOATIME) => flags.remove(OFlags::NOATIME),
+            Err(Errno::AGAIN) if LEASE_WAITS.fetch_add(1, Ordering::Relaxed) < MAX_LEASE_WAITS => {
+                std::thread::sleep(LEASE_WAIT);
+            }
+            opened => return Ok(opened?.into()),
+        }
     }
 }
 

@@ -11,6 +11,8 @@ pub(crate) type Attributes = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The kernel's limit for a value, and for the list of names.
 const MAX_LENGTH: usize = 64 << 10;
+/// The prefixes of the names that mean the same on every file system, unlike `btrfs.compression`.
+const PORTABLE_PREFIXES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system.posix_acl_"];
 /// The attributes that each node assigns itself.
 const NODE_LABELS: [&[u8]; 3] = [b"security.selinux", b"security.ima", b"security.evm"];
 
@@ -49,5 +51,5 @@ fn names(path: &[u8]) -> io::Result<Vec<Vec<u8>>> {
 }
 
 fn is_portable(name: &[u8]) -> bool {
-    !name.is_empty() && !NODE_LABELS.contains(&name)
+    PORTABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !NODE_LABELS.contains(&name)
 }
