@@ -3,12 +3,13 @@
 use crate::locks::VolumeLock;
 use crate::pause::{MAX_PAUSE, Pause};
 use crate::trash::TrashState;
-use crate::{LocalVolumes, StorageDir};
+use crate::{LocalVolumes, Priority, StorageDir};
 use kybern_node_support::fs_stats::FsStats;
 use kybern_volume_api::job::{Failure, Job, Outcome, Progress, SavedSnapshot, SendMode, VolumeRef, VolumeRepository};
 use kybern_volume_api::link::{Reporter, Session};
 use kybern_volume_api::remote;
-use kybern_volume_jobs::{BackupVolume, Capture, Observer, Repository, Snapshot, Transfer, Worker};
+use kybern_volume_jobs::{BackupVolume, Capture, ErrorKind, Observer, Repository, Snapshot, Transfer, Worker};
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,13 @@ impl LocalVolumes {
             let lock = self.locks.lock(&names).await;
             self.idle_since.lock().retain(|name, _| !names.contains(name));
             let pause = Pause::new(self.clone(), lock.clone());
-            let running = RunningJob { volumes: self.clone(), lock, pause, reporter: session.reporter };
+            let running = RunningJob {
+                volumes: self.clone(),
+                lock,
+                pause,
+                reporter: session.reporter,
+                child: Mutex::new((None, Priority::Low)),
+            };
             let result = running.run(job, session.data).await;
             running.pause.finish().await;
             result
@@ -62,6 +69,8 @@ struct RunningJob {
     lock: Arc<VolumeLock>,
     pause: Pause,
     reporter: Reporter,
+    /// The ID of the child process once it runs, and its priority.
+    child: Mutex<(Option<u32>, Priority)>,
 }
 
 impl RunningJob {
@@ -72,10 +81,9 @@ impl RunningJob {
             }
             Job::Backup(targets) => return self.back_up(targets, data).await.map(Outcome::Saved),
             Job::Restore { target, snapshot } => {
-                self.volumes.discard_incoming(&self.lock).await;
+                self.step(StorageDir::discard_incoming).await?;
                 let result = self.restore(target, snapshot, data).await;
-                self.volumes.discard_incoming(&self.lock).await;
-                result?;
+                result.and(self.step(StorageDir::discard_incoming).await)?;
             }
             Job::Send { mode, .. } => self.send(mode, data).await?,
             Job::Receive { volume, commit } => self.receive(&volume, commit, data).await?,
@@ -120,6 +128,7 @@ impl RunningJob {
 
     async fn send(&self, mode: SendMode, data: DuplexStream) -> Result<(), Failure> {
         if mode == SendMode::Stopped {
+            self.set_priority(Priority::High);
             self.wait_for_release().await?;
         }
         let source = self.step(StorageDir::open).await?;
@@ -134,6 +143,9 @@ impl RunningJob {
     async fn receive(&self, volume: &VolumeRef, commit: bool, data: DuplexStream) -> Result<(), Failure> {
         let dir = self.open_incoming(volume).await?;
         let state = self.step(StorageDir::transfer_state).await?;
+        if commit && state.exists() {
+            self.set_priority(Priority::High);
+        }
         let transfer = self.within_free_space(Worker::default().receive(dir, state, data, self)).await?;
         if commit {
             ensure_consistent(transfer)?;
@@ -174,13 +186,24 @@ impl RunningJob {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::select! {
-            result = fill => return Ok(result?),
-            () = shortage => {}
-        }
+        let cause = tokio::select! {
+            result = fill => match result {
+                Err(error) if error.kind == ErrorKind::NoSpace => error.message,
+                result => return Ok(result?),
+            },
+            () = shortage => format!("{} MiB must stay free", reserved >> 20),
+        };
         self.volumes.discard_incoming(&self.lock).await;
-        let (node, mebibytes) = (&self.volumes.settings.node, reserved >> 20);
-        Err(Failure::new(format!("node {node} has no space for the volume: {mebibytes} MiB must stay free")))
+        Err(Failure::new(format!("node {} has no space for the volume: {cause}", self.volumes.settings.node)))
+    }
+
+    fn set_priority(&self, priority: Priority) {
+        let mut child = self.child.lock();
+        if std::mem::replace(&mut child.1, priority) != priority
+            && let Some(pid) = child.0
+        {
+            self.volumes.pods.set_priority(pid, priority);
+        }
     }
 
     fn capture(&self) -> Capture {
@@ -214,7 +237,9 @@ fn ensure_consistent(transfer: Transfer) -> Result<(), Failure> {
 #[async_trait::async_trait]
 impl Observer for RunningJob {
     fn started(&self, pid: u32) {
-        self.volumes.pods.lower_priority(pid);
+        let mut child = self.child.lock();
+        child.0 = Some(pid);
+        self.volumes.pods.set_priority(pid, child.1);
     }
 
     fn progress(&self, progress: kybern_volume_jobs::Progress) {
@@ -230,10 +255,13 @@ impl Observer for RunningJob {
     }
 
     async fn freeze(&self) -> Result<(), String> {
+        self.set_priority(Priority::High);
         self.pause.freeze().await
     }
 
     async fn thaw(&self) -> Result<(), String> {
-        self.pause.thaw().await
+        let result = self.pause.thaw().await;
+        self.set_priority(Priority::Low);
+        result
     }
 }

@@ -20,7 +20,7 @@ mod tests;
 mod trash;
 
 use kybern_node_runtime::error;
-pub use manager::{LocalVolumes, NodePods, Settings};
+pub use manager::{LocalVolumes, NodePods, Priority, Settings};
 pub use storage::{StorageDir, VolumeUse};
 
 /// Runs a step that may block for a long time, for example because a volume has many files or a file server does not

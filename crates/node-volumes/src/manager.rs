@@ -34,8 +34,17 @@ pub trait NodePods: Send + Sync {
     fn freezer(&self, uid: &str) -> Option<Freezer>;
     /// Records a warning event about a pod.
     fn warn(&self, uid: &str, reason: &str, message: String);
-    /// Gives a job's process a lower priority than the pods.
-    fn lower_priority(&self, pid: u32);
+    /// Sets the priority of a job's process.
+    fn set_priority(&self, pid: u32, priority: Priority);
+}
+
+/// The priority of a job's process, compared with the pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// The pods come first.
+    Low,
+    /// A pod is paused until the job is done.
+    High,
 }
 
 /// The settings of [`LocalVolumes`].

@@ -3,7 +3,7 @@
 use crate::freeze::{Freeze, Freezer, thaw_children};
 use crate::hooks::Hooks;
 use crate::pause::Pause;
-use crate::{LocalVolumes, NodePods, Settings, StorageDir};
+use crate::{LocalVolumes, NodePods, Priority, Settings, StorageDir};
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::FixedClock;
 use kybern_json::{Value, json};
@@ -37,7 +37,7 @@ impl NodePods for PodsWithHooks {
         None
     }
     fn warn(&self, _: &str, _: &str, _: String) {}
-    fn lower_priority(&self, _: u32) {}
+    fn set_priority(&self, _: u32, _: Priority) {}
 }
 
 struct Node {

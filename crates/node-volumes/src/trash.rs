@@ -67,7 +67,7 @@ impl StorageDir {
         self.trash().into_iter().filter(|item| item.state == TrashState::Deleted).collect()
     }
 
-    /// Moves a volume or its incoming copy to the trash, if it exists. If the disk is too full even for that, erases it.
+    /// Moves a volume or its incoming copy to the trash, if it exists. Erases it if the disk is too full for that.
     pub(crate) fn move_to_trash(&self, path: &Path, state: TrashState, now: Timestamp) -> Result<()> {
         if !exists(path) {
             return Ok(());
@@ -75,7 +75,10 @@ impl StorageDir {
         self.unmount(path)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         match self.rename_into_trash(path, &name, state, now) {
-            Err(error) if is_disk_full(&error) => self.erase(path),
+            Err(error) if is_disk_full(&error) => {
+                let has_made_room = state != TrashState::Erasing && self.erase_trash(|_| true);
+                if has_made_room { self.move_to_trash(path, state, now) } else { self.erase(path) }
+            }
             result => result.map(drop),
         }
     }

@@ -27,8 +27,8 @@ impl Cgroups {
             .for_each(|dir| thaw_children(&dir));
     }
 
-    /// Returns the cgroup of the processes that back up and copy volumes.
-    pub(crate) fn volume_jobs_cgroup(&self) -> String {
-        format!("{}/kybern-volumes", self.root.trim_end_matches('/'))
+    /// Returns a cgroup for the processes that back up and copy volumes.
+    pub(crate) fn volume_jobs_cgroup(&self, name: &str) -> String {
+        format!("{}/kybern-volumes-{name}", self.root.trim_end_matches('/'))
     }
 }

@@ -14,11 +14,8 @@ use kybern_client::informer::Informer;
 use kybern_json::Value;
 use kybern_node_volumes::disk_usage::Measurement;
 use kybern_node_volumes::freeze::Freezer;
-use kybern_node_volumes::{LocalVolumes, NodePods, Settings, VolumeUse};
+use kybern_node_volumes::{LocalVolumes, NodePods, Priority, Settings, VolumeUse};
 use std::sync::Arc;
-
-/// The CPU shares of all jobs together. Pods have 1,024 per CPU. Fewer would prolong the pauses on a busy node.
-const JOB_SHARES: i64 = 256;
 
 /// The node's pods and their cgroups.
 pub(crate) struct AgentPods {
@@ -73,13 +70,18 @@ impl NodePods for AgentPods {
         self.events.warn(&pod, reason, message);
     }
 
-    fn lower_priority(&self, pid: u32) {
+    fn set_priority(&self, pid: u32, priority: Priority) {
+        // All pods together have 1,024 shares per CPU.
+        let (name, shares) = match priority {
+            Priority::Low => ("low", 128),
+            Priority::High => ("high", 4096),
+        };
         let (cgroup, limits) =
-            (self.cgroups.volume_jobs_cgroup(), Limits { shares: Some(JOB_SHARES), ..Limits::default() });
+            (self.cgroups.volume_jobs_cgroup(name), Limits { shares: Some(shares), ..Limits::default() });
         if let Err(error) =
             self.cgroups.ensure(&cgroup, &limits).and(self.cgroups.add_process(&cgroup, pid.cast_signed()))
         {
-            tracing::warn!(%error, "cannot lower the priority of a job on volumes");
+            tracing::warn!(%error, "cannot set the priority of a job on volumes");
         }
     }
 }
