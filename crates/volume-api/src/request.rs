@@ -140,6 +140,19 @@ pub struct RepositoryInfo {
     pub checked: Option<Timestamp>,
 }
 
+impl RepositoryInfo {
+    /// Returns the backup to restore by default. This is the newest one that is also good for its companions among
+    /// `others`, so that a pod's volumes return to one moment; or else the newest good or undamaged one.
+    pub fn newest_usable(&self, others: &[Self]) -> Option<&Backup> {
+        let is_good_for_all = |backup: &&Backup| {
+            let mut companions = others.iter().filter(|other| backup.companions.contains(&other.id));
+            companions.all(|other| other.backups.iter().any(|twin| twin.time == backup.time && twin.is_good()))
+        };
+        let good = || self.backups.iter().filter(|backup| backup.is_good());
+        good().find(is_good_for_all).or(good().next()).or(self.backups.iter().find(|backup| !backup.is_damaged))
+    }
+}
+
 /// A volume that can be undeleted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DeletedVolume {

@@ -188,6 +188,8 @@ pub struct Backup {
     pub snapshot: SavedSnapshot,
     /// True if a check has found that some of its data is lost.
     pub is_damaged: bool,
+    /// The other volumes that were saved at the same moment. Their backups have the same time.
+    pub companions: Vec<RepositoryId>,
 }
 
 impl Backup {

@@ -46,8 +46,8 @@ impl Catalog {
         }
         let files = self.target.list(&folder).await.context("cannot list the backups")?;
         let ids: BTreeSet<_> = files.iter().filter_map(|(path, _)| parse_id(path.strip_prefix(&root)?)).collect();
-        let selected = ids.iter().filter(|id| claim.is_empty() || id.claim == claim);
-        let reads: Vec<_> = selected.map(|id| self.load(id)).collect();
+        let reads: Vec<_> =
+            ids.iter().filter(|id| claim.is_empty() || id.claim == claim).map(|id| self.load(id)).collect();
         let results: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).collect().await;
         results.into_iter().filter_map(Result::transpose).collect()
     }
@@ -80,6 +80,16 @@ impl Catalog {
             fallback = Some(RepositoryInfo { id: id.clone(), ..RepositoryInfo::default() });
         }
         Ok(fallback)
+    }
+
+    /// Reads the lists of the volumes that were backed up together with these.
+    pub(crate) async fn companions(&self, lists: &[RepositoryInfo]) -> Result<Vec<RepositoryInfo>> {
+        let ids: BTreeSet<_> = lists.iter().flat_map(|list| &list.backups).flat_map(|b| &b.companions).collect();
+        let mut companions = Vec::new();
+        for id in ids {
+            companions.extend(self.load(id).await?);
+        }
+        Ok(companions)
     }
 
     pub(crate) async fn save(&self, info: &RepositoryInfo) -> Result<()> {
@@ -122,19 +132,17 @@ fn parse_id(path: &str) -> Option<RepositoryId> {
     COPIES.contains(&file).then_some(id)
 }
 
-/// Returns the backup whose ID begins with `prefix`, or else the newest good one, or else the newest undamaged one.
+/// Returns the backup whose ID begins with `prefix`, or else the newest usable one.
 ///
 /// # Errors
 /// Fails if there are backups, but none that can be used. Callers may start a volume empty only after `None`.
 pub(crate) fn choose<'a>(
     repositories: &'a [RepositoryInfo],
+    companions: &[RepositoryInfo],
     prefix: Option<&str>,
 ) -> Result<Option<(&'a RepositoryInfo, &'a Backup)>> {
     let Some(prefix) = prefix else {
-        let best = repositories.iter().filter_map(|info| {
-            let undamaged = || info.backups.iter().filter(|backup| !backup.is_damaged);
-            Some((info, undamaged().find(|backup| backup.is_good()).or_else(|| undamaged().next())?))
-        });
+        let best = repositories.iter().filter_map(|info| Some((info, info.newest_usable(companions)?)));
         let best = best.max_by_key(|(_, backup)| backup.time);
         ensure!(best.is_some() || repositories.is_empty(), "all backups of the claim are damaged");
         return Ok(best);

@@ -61,10 +61,9 @@ fn claim_source<'a>(
     is_copy: bool,
 ) -> ClaimSource<'a> {
     let name = text(claim, "spec.volumeName");
-    let own_repositories =
+    let mut own_repositories =
         repositories.iter().filter(|info| info.id.volume == name && info.id.claim == text(claim, "metadata.name"));
-    let backups = own_repositories.flat_map(|info| &info.backups).filter(|backup| !backup.is_damaged);
-    if let Some(backup) = backups.max_by_key(|backup| (backup.is_good(), backup.time)) {
+    if let Some(backup) = own_repositories.find_map(|info| info.newest_usable(repositories)) {
         return ClaimSource::Backup(backup);
     }
     let Some(object) = of_kind(objects, "PersistentVolume").find(|object| text(object, "metadata.name") == name) else {

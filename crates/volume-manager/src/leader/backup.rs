@@ -76,9 +76,10 @@ fn due_time(cluster: &Cluster, volume: &Volume) -> Option<Timestamp> {
 
 async fn publish_due_time(leader: Arc<Leader>, name: String) -> Result<Duration> {
     let change = |volume: &mut Volume| {
+        let was_scheduled = volume.status.backup_due.is_some();
         volume.status.backup_due = due_time(&leader.cluster, volume);
         volume.status.progress = None;
-        if volume.status.backup_due.is_none() {
+        if was_scheduled && volume.status.backup_due.is_none() {
             volume.status.backup_error = None;
         }
     };
@@ -144,7 +145,8 @@ async fn back_up(leader: &Leader, volumes: &[Volume]) -> Result<Vec<RepositoryIn
         ensure!(is_new, "node {node} did not report a new snapshot");
         let stored = storages[index].read(&format!("snapshots/{}", snapshot.id), None).await;
         stored.context("cannot read the new snapshot")?;
-        let backup = Backup { time, snapshot: cleaned(snapshot), is_damaged: false };
+        let companions = volumes.iter().filter(|other| other.name != volume.name).map(Volume::repository).collect();
+        let backup = Backup { time, snapshot: cleaned(snapshot), is_damaged: false, companions };
         list.backups.insert(0, backup.clone());
         catalog.save(list).await?;
         leader.request_upkeep(volume.repository(), false);

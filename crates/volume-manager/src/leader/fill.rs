@@ -66,13 +66,16 @@ impl Filler<'_> {
         let Some(claim) = cluster.claim(volume).await? else { return self.give_up().await };
         let pods = cluster.consumers(from_ref(volume));
         if let Source::LostNode(old) = &self.fill.source {
+            // Once a restore is under way elsewhere, the pod's other volumes may already be there.
+            let may_return =
+                self.fill.node.as_ref().is_none_or(|node| node == old) || volume.status.fill_error.is_some();
             if !cluster.is_ready(old) && self.fill.node.as_ref() != Some(old) {
                 for pod in &pods {
                     if !old.is_empty() && pod.node() == old {
                         cluster.replace(pod).await?;
                     }
                 }
-            } else if cluster.node(old).is_some() && cluster.has_directory(old, &volume.name).await? {
+            } else if may_return && cluster.node(old).is_some() && cluster.has_directory(old, &volume.name).await? {
                 if self.fill.node.as_ref() != Some(old) {
                     return self.place(Some(old)).await;
                 }
@@ -183,7 +186,7 @@ impl Filler<'_> {
                 (Vec::from_iter(catalog.load(&volume.repository()).await?), None)
             }
         };
-        let Some((list, backup)) = choose(&lists, prefix)? else {
+        let Some((list, backup)) = choose(&lists, &catalog.companions(&lists).await?, prefix)? else {
             ensure!(
                 may_be_empty,
                 "there is no backup; to start without data, annotate the claim with {IF_NO_BACKUP}=empty"

@@ -119,7 +119,10 @@ impl Leader {
         let watch = async {
             loop {
                 sleep(PROGRESS_INTERVAL).await;
-                if let Err(error) = self.publish(volumes, step, meter).await {
+                // A brief failure of the API must not end a job of several hours.
+                if let Err(error) = self.publish(volumes, step, meter).await
+                    && !error.is::<kybern_api::error::Status>()
+                {
                     return error;
                 }
             }

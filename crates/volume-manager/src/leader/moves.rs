@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
 /// Time for the pods to be evicted, in addition to their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest grace period to wait for, because the node's other moves wait too.
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1_800);
 /// Time for the scheduler to find room for the replacements on the new node.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -157,7 +159,7 @@ impl Mover {
                 let is_evicted = pod.is_terminating() || cluster.evict(&pod, is_dry_run).await?;
                 let grace = int(&pod.tree, "metadata.deletionGracePeriodSeconds").unwrap_or_default().unsigned_abs();
                 let problem = if is_evicted { "did not stop" } else { "is protected by its disruption budget" };
-                let limit = STOP_TIMEOUT.saturating_add(Duration::from_secs(grace));
+                let limit = STOP_TIMEOUT + Duration::from_secs(grace).min(MAX_GRACE_PERIOD);
                 ensure!(start.elapsed() < limit, "the pod {} {problem}", pod.metadata.name);
             }
             sleep(POLL_INTERVAL).await;

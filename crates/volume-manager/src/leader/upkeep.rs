@@ -58,20 +58,27 @@ fn is_check_due(list: &RepositoryInfo, now: Timestamp) -> bool {
 
 async fn run(leader: Arc<Leader>, id: RepositoryId, keep: usize) -> Result<Duration> {
     let is_damaged = leader.pending_upkeep.lock().remove(&id).unwrap_or_default();
+    let result = maintain(&leader, id.clone(), keep, is_damaged).await;
+    result.inspect_err(|_| leader.request_upkeep(id, is_damaged))
+}
+
+async fn maintain(leader: &Leader, id: RepositoryId, keep: usize, is_damaged: bool) -> Result<Duration> {
     let (cluster, worker) = (&leader.cluster, &leader.worker);
     let (catalog, now) = (cluster.catalog().await?, cluster.clock.now());
     let repository = catalog.open(&id, Access::Full)?;
     let Some(mut list) = catalog.load(&id).await? else {
         // The remains of a first backup that never finished can be damaged too.
-        worker.check(&repository, Subset::ALL).await?;
+        if is_damaged {
+            worker.check(&repository, Subset::ALL).await?;
+        }
         return Ok(Duration::ZERO);
     };
-    if remove_if_abandoned(&leader, &catalog, &mut list).await? {
+    if remove_if_abandoned(leader, &catalog, &mut list).await? {
         return Ok(Duration::ZERO);
     }
     let (is_daily, mut has_new_damage) = (is_check_due(&list, now), false);
     if is_daily || is_damaged || list.backups.iter().any(|backup| backup.is_damaged) {
-        has_new_damage = check(&leader, &repository, &mut list, is_damaged).await?;
+        has_new_damage = check(leader, &repository, &mut list, is_damaged).await?;
     }
     adopt(&mut list.backups, worker.list(&repository).await?);
     let volumes = cluster.volumes().await?;
@@ -81,7 +88,7 @@ async fn run(leader: Arc<Leader>, id: RepositoryId, keep: usize) -> Result<Durat
     list.checked = if is_daily { Some(now) } else { list.checked };
     catalog.save(&list).await?;
     if let Some(volume) = volumes.iter().find(|volume| volume.repository() == id) {
-        report(&leader, volume, &list, has_new_damage).await?;
+        report(leader, volume, &list, has_new_damage).await?;
     }
     if !outdated.is_empty() {
         tracing::info!(volume = id.volume, ?outdated, "removing backups, because there are newer good ones");
@@ -165,7 +172,7 @@ fn adopt(backups: &mut Vec<Backup>, mut snapshots: Vec<Snapshot>) {
         let inconsistent = Some("its result was not recorded".to_owned());
         let snapshot = SavedSnapshot { id, files, bytes, inconsistent, ..SavedSnapshot::default() };
         let time = Timestamp::from_millisecond(time).unwrap_or_default();
-        backups.push(Backup { time, snapshot, is_damaged: false });
+        backups.push(Backup { time, snapshot, ..Backup::default() });
     }
 }
 
@@ -210,6 +217,7 @@ mod tests {
                     ..SavedSnapshot::default()
                 },
                 is_damaged: word.ends_with('d'),
+                companions: Vec::new(),
             };
             let backups: Vec<Backup> = history.split(' ').enumerate().map(backup).collect();
             assert_eq!(outdated(&backups, 2).join(" "), removed, "{history}");

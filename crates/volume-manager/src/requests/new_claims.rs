@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::jobs::explain;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
 use kybern_api::error::{Reason, Status};
@@ -26,8 +26,9 @@ const CONCURRENT_INSPECTIONS: usize = 32;
 pub(super) async fn restore(cluster: &Cluster, request: Restore) -> Result<Response> {
     let Restore { namespace, claim, node, .. } = request;
     check_name(&namespace).and(check_name(&claim))?;
-    let lists = cluster.catalog().await?.repositories(&namespace, &claim).await?;
-    let chosen = choose(&lists, request.backup.as_deref())?;
+    let catalog = cluster.catalog().await?;
+    let lists = catalog.repositories(&namespace, &claim).await?;
+    let chosen = choose(&lists, &catalog.companions(&lists).await?, request.backup.as_deref())?;
     let (list, backup) = chosen.ok_or_else(|| not_found(format!("the claim {namespace}/{claim} has no backup")))?;
     if let Some(node) = &node {
         check_destination(cluster, node).await?;
@@ -134,7 +135,10 @@ async fn create_claim(cluster: &Cluster, new: &VolumeRef, template: &Value, sour
             format!("the claim {namespace}/{claim} exists; delete it first, or choose another name with --to");
         return Err(Status::new(Reason::AlreadyExists, message).into());
     }
-    ensure!(cluster.namespace_uid(namespace).is_some(), "there is no namespace {namespace}; create it first");
+    ensure!(
+        cluster.get::<Namespace>("", namespace).await?.is_some(),
+        "there is no namespace {namespace}; create it first"
+    );
     let mut object = manifest(template);
     object["metadata"]["name"] = claim.as_str().into();
     object["spec"]["volumeName"] = name.as_str().into();

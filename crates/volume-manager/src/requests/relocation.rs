@@ -101,7 +101,7 @@ pub(super) async fn recover(cluster: &Cluster, node: &str, to: Option<String>, i
     let (catalog, mut response) = (cluster.catalog().await?, Response::default());
     for mut volume in volumes {
         let lists = Vec::from_iter(catalog.load(&volume.repository()).await?);
-        let chosen = choose(&lists, None).unwrap_or_default();
+        let chosen = choose(&lists, &catalog.companions(&lists).await?, None).unwrap_or_default();
         let has_other_source = volume.fill.as_ref().is_some_and(|fill| fill.source != Source::Trash);
         if chosen.is_none() && volume.is_used && !has_other_source {
             let remedy = "delete the claim to start without data";

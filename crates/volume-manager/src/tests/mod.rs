@@ -11,7 +11,8 @@ use kybern_api::error::Reason;
 use kybern_json::{Value, json};
 use kybern_testkit::Builder;
 use kybern_testkit::rbac::{Authorizer, Decision};
-use kybern_volume_api::volume::{Fill, MovePhase, Moving, RepositoryId, Source, Volume, node_affinity};
+use kybern_volume_api::request::RepositoryInfo;
+use kybern_volume_api::volume::{Backup, Fill, MovePhase, Moving, RepositoryId, Source, Volume, node_affinity};
 use lab::{Lab, hash};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -197,4 +198,17 @@ fn passwords_never_change_and_records_are_bound_to_their_node() {
     let record = keys.sign("n0", "a claim");
     assert_eq!(keys.verify("n0", &record), Some("a claim"));
     assert_eq!(keys.verify("n1", &record).or(keys.verify("n0", &format!("{record}s"))), None);
+}
+
+#[test]
+fn the_volumes_of_a_pod_return_to_the_same_moment() {
+    let [older, newer] = [jiff::Timestamp::MIN, jiff::Timestamp::MAX].map(|time| Backup {
+        time,
+        companions: vec![repository()],
+        ..Backup::default()
+    });
+    let own = RepositoryInfo { backups: vec![newer.clone(), older.clone()], ..RepositoryInfo::default() };
+    let companion = |backups| [RepositoryInfo { id: repository(), backups, ..RepositoryInfo::default() }];
+    assert_eq!(own.newest_usable(&companion(own.backups.clone())), Some(&newer));
+    assert_eq!(own.newest_usable(&companion(vec![older.clone()])), Some(&older));
 }
