@@ -88,6 +88,12 @@ async fn a_resize_releases_quota_only_once_the_node_has_applied_it() {
     assert_eq!(create("b", "3Gi").await, 403);
     assert_eq!((report("1Gi").await, create("b", "3Gi").await), (200, 201));
     assert_eq!((resize("2Gi").await, report("2Gi").await), (403, 200), "only a node's report may exceed the quota");
+
+    let verdict =
+        json!({"type": "PodResizePending", "status": "True", "reason": "Infeasible", "observedGeneration": 2});
+    let pod = server.call("PATCH", &format!("{PODS}/a/status"), &json!({"status": {"conditions": [verdict]}})).await;
+    assert_eq!(pod.json()["metadata"]["generation"], 2);
+    assert_eq!(resize("3Gi").await, 403, "the verdict on one resize does not exempt the next");
 }
 
 #[tokio::test]
