@@ -8,6 +8,8 @@ use kybern_volume_api::volume::{Backup, Volume};
 
 /// The time for which a scheduled backup may wait for those of other volumes.
 const BACKUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
+/// The same for a backup that is running.
+const RUNNING_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(12);
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -60,9 +62,10 @@ fn explain_size(volume: &Volume) -> Option<(String, String)> {
 fn explain_backup(volume: &Volume, now: Timestamp) -> Option<(String, String)> {
     let status = &volume.status;
     let due = status.backup_due?;
+    let grace_period = if status.progress.is_some() { RUNNING_GRACE_PERIOD } else { BACKUP_GRACE_PERIOD };
     let cause = if let Some(error) = &status.backup_error {
         format!("cannot be backed up: {}", truncate_message(error))
-    } else if now.duration_since(due) > BACKUP_GRACE_PERIOD && status.progress.is_none() {
+    } else if now.duration_since(due) > grace_period {
         format!("has been overdue for a backup for {}", age(now, due.as_second()))
     } else {
         let backup = status.last_backup.as_ref().filter(|backup| !backup.is_good())?;

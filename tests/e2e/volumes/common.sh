@@ -35,8 +35,7 @@ restic() (
 check_site_with_restic() {
   restic site pages check --read-data
   restic site pages restore latest --target "$scratch/from-restic"
-  # restic does not restore the attributes of the top directory.
-  diff <(tail -n +2 "$scratch/site-files") <(describe_files "$scratch/from-restic" | tail -n +2)
+  describe_files "$scratch/from-restic/data" | diff "$scratch/site-files" -
 }
 
 # Creates the namespace `site` with a web server, whose volume has every kind of file.

@@ -94,7 +94,8 @@ struct Restorer<'a> {
 impl Restorer<'_> {
     async fn run(mut self, objects: &[Value]) -> Result<()> {
         let claims = Claims { namespace: self.args.namespace.clone(), names: Vec::new() };
-        let has_target = send(self.api, Request::List(claims.clone())).await?.has_target;
+        let has_target =
+            self.args.source.backup_target.is_some() || send(self.api, Request::List(claims.clone())).await?.has_target;
         let repositories =
             if has_target { send(self.api, Request::Backups(claims)).await?.repositories } else { Vec::new() };
         let plan = self.plan_claims(objects, &repositories).await?;

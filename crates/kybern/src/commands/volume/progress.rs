@@ -45,8 +45,7 @@ impl Pending {
         if stall.is_none() {
             self.active_at = Instant::now();
         }
-        let result =
-            outcome(&self.volume, volume, operation).or(stall.filter(|_| self.active_at.elapsed() > STALL_TIMEOUT));
+        let result = outcome(&self.volume, volume, operation).or(stall.filter(|_| is_stalled));
         let state = tables::state(volume);
         if result.is_none() && state != self.reported_state && self.reported_at.elapsed() > REPORT_INTERVAL {
             eprintln!("{}/{}: {state}", volume.namespace, volume.claim);
