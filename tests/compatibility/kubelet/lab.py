@@ -92,6 +92,11 @@ class Lab:
     def replace_agent(self, kubelet):
         """Starts a kubelet with the agent's certificate, containerd and CNI plugin."""
         self.stop_node()
+        # These tables block each new pod until the agent admits it, and so would block the kubelet's probes.
+        nft = ("ip", "netns", "exec", self.netns, "nft")
+        for table in run(*nft, "list", "tables").splitlines():
+            if table.endswith(" kybern-policy"):
+                run(*nft, "delete", table)
         root = self.data / "reference"
         root.mkdir()
         run("mount", "--bind", "--make-private", root, root)
