@@ -11,6 +11,7 @@ use crate::managed_fields::{self, ManagedFieldsEntry, OwnershipScope};
 use crate::patch::apply::check_conflicts;
 use crate::registry::writer::{ObjectWriter, StoredObject};
 use kybern_api::codec::{self, EncodedObject};
+use kybern_api::custom::CustomVersion;
 use kybern_api::error::Status;
 use kybern_api::kinds;
 use kybern_api::object::Object;
