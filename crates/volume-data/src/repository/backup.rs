@@ -17,10 +17,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) fn run(volumes: Vec<(PathBuf, Snapshot)>, passwords: &[String], options: &Capture) -> Result<Vec<Snapshot>> {
+    // A new repository's key takes much memory, so all of them come before the files.
+    let repositories =
+        passwords.iter().enumerate().map(|(number, password)| Repository::open_or_create(number, password));
+    let repositories = at_low_priority(|| repositories.collect::<Result<Vec<_>>>())?;
     let (mut backups, mut sources) = (Vec::new(), Vec::new());
-    for (number, ((path, result), password)) in volumes.into_iter().zip(passwords).enumerate() {
+    for ((path, result), repository) in volumes.into_iter().zip(repositories) {
         let source = Source::open(&path)?;
-        let repository = at_low_priority(|| Repository::open_or_create(number, password))?;
         let mut backup = Backup { repository, result, total_bytes: 0 };
         let mut pass = at_low_priority(|| backup.store_stable_files(&source))?;
         sources.push((source, Arc::new(std::mem::take(&mut pass.account.stored))));

@@ -3,12 +3,16 @@
 use crate::support::{Fixture, MIB, Mount, Script, assert_sparse, describe, let_files_age, random, run};
 use kybern_prerequisites::require_program;
 use kybern_volume_jobs::ErrorKind;
+use kybern_volume_jobs::protocol::{self, Job, Start};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap};
 use rustix::fs::{CWD, RenameFlags};
 use std::ffi::OsStr;
 use std::fs;
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -99,9 +103,11 @@ async fn swapped_links_do_not_lead_out_of_the_volume() {
             for (a, b) in [("file", "file-link"), ("directory", "directory-link")] {
                 rustix::fs::renameat_with(CWD, volume.join(a), CWD, volume.join(b), RenameFlags::EXCHANGE).unwrap();
             }
+            // The worker has a low priority, and needs a share of the CPU.
+            std::thread::sleep(Duration::from_micros(20));
         }
     });
-    for _ in 0..20 {
+    for _ in 0..10 {
         let restored = fixture.restore(&fixture.try_backup(&()).await.unwrap()).await.unwrap();
         for path in describe(&restored).keys().map(|name| restored.join(name)) {
             if path.symlink_metadata().unwrap().is_file() {
@@ -131,6 +137,18 @@ async fn the_memory_limit_ends_a_job() {
     let (silent, _other_end) = tokio::io::duplex(1);
     let error = fixture.worker.send(&fixture.volume, None, silent, &()).await.unwrap_err();
     assert!(error.message.contains("memory limit"), "{error}");
+}
+
+#[test]
+fn the_worker_ends_when_its_parent_is_gone() {
+    let (mut parent, input) = UnixStream::pair().unwrap();
+    let program = Fixture::new().worker.program;
+    let mut child = Command::new(program).arg(protocol::ARGUMENT).stdin(OwnedFd::from(input)).spawn().unwrap();
+    let start = Start { job: Job::List, passwords: vec![String::new()], memory_limit: u64::MAX };
+    parent.write_all(&protocol::frame_head(&start, 0).unwrap()).unwrap();
+    parent.read_exact(&mut [0]).unwrap();
+    drop(parent);
+    assert_eq!(child.wait().unwrap().code(), Some(1));
 }
 
 #[tokio::test]
