@@ -45,6 +45,8 @@ impl Pending {
         if stall.is_none() {
             self.active_at = Instant::now();
         }
+        // The error of the last attempt stays while the next one runs.
+        let is_stalled = self.active_at.elapsed() > STALL_TIMEOUT && volume.status.progress.is_none();
         let result = outcome(&self.volume, volume, operation).or(stall.filter(|_| is_stalled));
         let state = tables::state(volume);
         if result.is_none() && state != self.reported_state && self.reported_at.elapsed() > REPORT_INTERVAL {
