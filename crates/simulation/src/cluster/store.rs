@@ -28,7 +28,7 @@ impl Store for ObservedStore {
         let outcome = self.store.txn(txn).await?;
         if let TxnOutcome::Applied { revision, changed, previous } = &outcome
             && changed != previous
-            && let Some(entry) = changed.iter().chain(previous).flatten().next()
+            && let Some(entry) = changed[0].as_ref().or(previous[0].as_ref())
         {
             self.ledger.set_writer(*revision, CLIENT.try_with(String::clone).unwrap_or_else(|_| self.server.clone()));
             self.ledger.check_write(&String::from_utf8_lossy(&entry.key), *revision).await;
