@@ -5,7 +5,7 @@ mod lab;
 use crate::keys::Keys;
 use crate::repository::Access;
 use k8s_openapi::api::core::v1::Pod;
-use kybern_api::attributes::Attributes;
+use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::error::Reason;
 use kybern_json::{Value, json};
@@ -128,6 +128,10 @@ async fn users_can_neither_edit_a_location_nor_lose_a_bare_pod_to_a_move() {
 struct TenantOfShop;
 
 impl Authorizer for TenantOfShop {
+    fn rules_for(&self, _: &UserInfo, _: &str, _: &dyn Lister) -> Value {
+        Value::Null
+    }
+
     fn authorize(&self, attributes: &Attributes, objects: &dyn Lister) -> Decision {
         if attributes.user.name == "tenant" && attributes.namespace != "shop" {
             return Decision::Deny(String::new());
