@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The length of a turn. The clocks of two processes differ by at most this much.
-const TURN: Duration = Duration::from_millis(10);
+const TURN: Duration = Duration::from_millis(20);
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Process>>> = const { RefCell::new(None) };
@@ -65,8 +65,15 @@ impl Executor {
         let mut main = FuturesUnordered::from_iter([main]);
         loop {
             let start = Instant::now();
-            let turn = async { tokio::time::timeout_at(start + TURN, main.next()).await };
-            if let Ok(Some(output)) = main_runtime.block_on(turn) {
+            let turn = async {
+                // The timer comes first. If `main` yielded in a turn's last poll, the runtime would drop its waker.
+                tokio::select! {
+                    biased;
+                    () = tokio::time::sleep_until(start + TURN) => None,
+                    output = main.next() => output,
+                }
+            };
+            if let Some(output) = main_runtime.block_on(turn) {
                 return output;
             }
             processes.extend(self.0.try_iter());
