@@ -22,7 +22,7 @@ cases:
     want: [{event: "Warning CIDRNotAvailable: Node c status is now: CIDRNotAvailable"}]
   - name: a range stays reserved for its node while the outcome of the write is unknown
     key: c
-    before: [0]
+    before: [-1]
     deleted: [Node a]
     objects:
       - {kind: Node, metadata: {name: d, uid: d}, spec: {}}
