@@ -127,7 +127,9 @@ impl PlanContext<'_> {
     /// that one whose write is always rejected does not block the others.
     pub fn rotate_after_failure<T>(&self, candidates: &mut [T]) {
         if self.failure.is_some() && !candidates.is_empty() {
-            let distance = self.steady_now.subsec_microsecond().unsigned_abs() as usize % candidates.len();
+            // A clock may count only whole milliseconds.
+            let micros = self.steady_now.subsec_microsecond().unsigned_abs() as usize;
+            let distance = (micros / 1000 + micros % 1000) % candidates.len();
             candidates.rotate_left(distance);
         }
     }

@@ -4,7 +4,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::Object;
 use kybern_api::tree;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Extract, Item};
 use kybern_client::typed;
 use kybern_json::Value;
 use kybern_reconcile::Error;
@@ -29,9 +29,16 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
+struct IsAggregated(bool);
+
+/// Notes whether a role aggregates others, so that a change to one role does not decode them all.
+pub(crate) fn extract(role: &Object) -> Extract {
+    Arc::new(IsAggregated(role.tree().unwrap_or_default()["aggregationRule"].is_object()))
+}
+
 /// Returns the keys of all aggregated roles, because the changed role may be part of any of them. There are only a few.
 fn keys_for_role(_: &Delta, view: &View) -> Vec<Key> {
-    let is_aggregated = |i: &&Item| decode::<ClusterRole>(i).is_ok_and(|r| r.aggregation_rule.is_some());
+    let is_aggregated = |i: &&Item| i.extract::<IsAggregated>().is_some_and(|extract| extract.0);
     view.of::<ClusterRole>().iter().filter(is_aggregated).map(Key::of).collect()
 }
 

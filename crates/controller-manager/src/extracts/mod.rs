@@ -5,7 +5,7 @@ mod named_ports;
 
 pub(crate) use named_ports::{NamedPort, NamedPorts};
 
-use crate::controllers::{attach_detach, device_taints, ingress, storage};
+use crate::controllers::{attach_detach, device_taints, ingress, role_aggregation, storage};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kybern_api::codec::{members, nested_members};
@@ -549,6 +550,7 @@ pub fn extract_fns(steady_clock: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         (typed::resource::<ResourceClaim>(), Arc::new(device_taints::extracts::claim) as ExtractFn),
         (typed::resource::<ResourceSlice>(), Arc::new(device_taints::extracts::slice) as ExtractFn),
         (typed::resource::<DeviceTaintRule>(), Arc::new(device_taints::extracts::rule) as ExtractFn),
+        (typed::resource::<ClusterRole>(), Arc::new(role_aggregation::extract) as ExtractFn),
         (typed::resource::<Ingress>(), Arc::new(ingress::extract) as ExtractFn),
         (
             typed::resource::<Node>(),
