@@ -87,7 +87,7 @@ impl Scenario {
                 None if is_quiet => return Ok(()),
                 None => return Err(self.violation_at(&key, format!("the writes do not stop; the last was to {key}"))),
                 Some(violation) if is_late => return Err(violation),
-                Some(_) => {}
+                Some(violation) => tracing::info!("waiting, because {}", violation.text),
             }
         }
     }

@@ -48,6 +48,8 @@ const BURST: u32 = 100;
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of other keys after which a retry goes first. Retries are often slow, because of an unresponsive webhook.
 const MAX_READY_STREAK: u32 = 100;
+/// Time after which the history of a successful key is dropped, if nothing has queued the key again.
+const HISTORY_LIFETIME: Duration = Duration::from_secs(2);
 /// Placeholder for a change whose revision is not known.
 pub(crate) const UNKNOWN_REVISION: u64 = 0;
 
@@ -92,6 +94,8 @@ struct State<K> {
     delayed: BTreeSet<(Instant, K)>,
     due_at_by_key: HashMap<K, Instant>,
     histories: HashMap<K, KeyHistory>,
+    /// The keys of recent plans that have written something, with the time when they finished, the oldest first.
+    written: VecDeque<(Instant, K)>,
     bucket: TokenBucket,
     metrics: QueueMetrics,
 }
@@ -102,7 +106,8 @@ impl<K> Drop for State<K> {
     }
 }
 
-/// A key's recent writes and failures. They are kept until a plan for the key has nothing left to write.
+/// A key's recent writes and failures. They are kept until a plan for the key has nothing left to write, or for
+/// [`HISTORY_LIFETIME`] after a success.
 #[derive(Debug)]
 struct KeyHistory {
     /// The revisions that the key's recent plans wrote, sorted. Earlier plans are included because the watch event for
@@ -149,6 +154,7 @@ impl<K> WorkQueue<K> {
             delayed: BTreeSet::new(),
             due_at_by_key: HashMap::new(),
             histories: HashMap::new(),
+            written: VecDeque::new(),
             bucket: TokenBucket::new(BURST, REFILL_INTERVAL),
             metrics,
         };
@@ -185,6 +191,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                 let mut state = self.state.lock();
                 let now = Instant::now();
                 state.enqueue_due(now);
+                state.expire_histories(now);
                 if let Some(key) = state.dequeue(now) {
                     if !state.queued.is_empty() {
                         self.changed.notify_one();
@@ -274,7 +281,23 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
     fn next_wake_time(&self, now: Instant) -> Option<Instant> {
         let next_due_at = self.delayed.first().map(|(at, _)| *at);
         let next_token_at = (!self.retries.is_empty()).then(|| self.bucket.next_token_at(now));
-        next_due_at.into_iter().chain(next_token_at).min()
+        // The margin lets one wake-up drop many histories.
+        let next_expiry_at = self.written.front().map(|(at, _)| *at + 2 * HISTORY_LIFETIME);
+        next_due_at.into_iter().chain(next_token_at).chain(next_expiry_at).min()
+    }
+
+    /// Drops the histories that no further plan will end, such as those of objects that their last plan has deleted.
+    fn expire_histories(&mut self, now: Instant) {
+        while self.written.front().is_some_and(|(at, _)| *at + HISTORY_LIFETIME <= now) {
+            let Some((at, key)) = self.written.pop_front() else { return };
+            if self
+                .histories
+                .get(&key)
+                .is_some_and(|history| history.finished_at == at && history.retry_delay.is_zero())
+            {
+                self.histories.remove(&key);
+            }
+        }
     }
 
     fn finish(&mut self, key: &K, result: WorkResult, requeue_after: Option<Duration>, now: Instant) {
@@ -298,6 +321,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
                 let delay = timer.map_or(retry_delay, |delay| retry_delay.min(delay.max(URGENT_RETRY)));
                 return self.enqueue_at(key.clone(), now + delay);
             }
+            self.written.push_back((now, key.clone()));
         }
         if !causes.is_empty() || requeue_after.is_some_and(|delay| delay.is_zero()) {
             self.enqueue(key.clone());

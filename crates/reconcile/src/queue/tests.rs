@@ -185,3 +185,12 @@ async fn a_busy_queue_starves_no_retry() {
     tokio::time::sleep(MIN_BACKOFF).await;
     assert!((0..=MAX_READY_STREAK).any(|_| queue.next().now_or_never() == Some(0)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_forgotten_if_nothing_follows_its_last_write() {
+    let queue = TestQueue::default();
+    queue.add("deleted");
+    process_next(&queue, "deleted", WorkResult::Written(Vec::new())).await;
+    assert!(tokio::time::timeout(MAX_BACKOFF, queue.next()).await.is_err());
+    assert!(queue.held_keys().is_empty());
+}

@@ -38,7 +38,7 @@ pub(crate) fn report(violation: &Violation, objects: &Objects, world: &World) ->
     }
     changes.sort_by_key(|version| version.revision);
     changes.dedup_by(|a, b| Rc::ptr_eq(a, b));
-    let mut lines = vec![format!("at {:.1?}: {}", world.elapsed(), violation.text)];
+    let mut lines = vec![violation.text.clone()];
     for version in changes {
         let writer = world.writer(version.revision).map(|name| format!(" by {name}")).unwrap_or_default();
         let line =

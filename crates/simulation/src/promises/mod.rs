@@ -51,7 +51,7 @@ const PROMISES: &[Promise] = &[
 
 /// A broken promise.
 pub(crate) struct Violation {
-    text: String,
+    pub(crate) text: String,
     /// The kind, namespace and name of each object whose history explains it.
     involved: Vec<(Kind, String, String)>,
 }
