@@ -3,6 +3,7 @@
 pub use crate::disk::column_families::Family;
 pub use crate::disk::{Durability, WriteJob, Writer};
 pub use crate::net::connect::{Connection, Connector};
+pub use kybern_store::state_machine::WATCH_QUEUE_LIMIT;
 
 use crate::consensus::runtime::RaftRuntime;
 use crate::disk::column_families::encode_entry;

@@ -8,8 +8,7 @@ pub use kybern_packed::PackedBytes;
 pub type Revision = u64;
 
 /// A key with its value at a revision.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
@@ -99,8 +98,7 @@ pub struct Txn {
 }
 
 /// The result of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum TxnOutcome {
     /// The transaction was applied. For the key that `ops[i]` changes, `changed[i]` is the new state (`None` for a
     /// deletion) and `previous[i]` is the previous state.
@@ -160,8 +158,7 @@ impl Guard {
 }
 
 /// A change to one key. The events of a transaction share a revision and arrive together.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Event {
     /// The key.
     pub key: Bytes,
@@ -174,8 +171,7 @@ pub struct Event {
 }
 
 /// An item that a watch delivers.
-#[derive(Debug, Clone)]
-#[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub enum WatchItem {
     /// All events under the watched prefix at one revision, in the order of the transaction's operations.
     Events(Revision, std::sync::Arc<[Event]>),

@@ -5,8 +5,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 /// The errors that the store returns.
-#[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, thiserror::Error, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Error {
     /// The revision was compacted. Contains the oldest available revision.
     #[error("required revision has been compacted (oldest is {0})")]

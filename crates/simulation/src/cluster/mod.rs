@@ -87,6 +87,9 @@ impl Cluster {
         for _ in 1..SERVER_COUNT {
             self.add_server().await?;
         }
+        if self.random().one_in(2) {
+            crate::platform::shorten_watch_queues();
+        }
         Ok(())
     }
 

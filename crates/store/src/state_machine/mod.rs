@@ -11,3 +11,5 @@ pub mod replay_window;
 pub mod replica;
 pub mod state;
 mod watch_hub;
+
+pub use watch_hub::QUEUE_LIMIT as WATCH_QUEUE_LIMIT;

@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 /// Number of revisions that a watcher may lag behind before its watch is closed, in addition to twice the past
-/// events queued when it started. The limit is lower in tests, so that a simulation reaches it.
-const QUEUE_LIMIT: usize = if cfg!(test) { 64 } else { 16_384 };
+/// events queued when it started. Simulations lower the limit, so that they reach it.
+pub static QUEUE_LIMIT: AtomicUsize = AtomicUsize::new(if cfg!(test) { 64 } else { 16_384 });
 
 /// Longest delay before idle watchers learn of a new revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -168,7 +168,7 @@ impl WatchHub {
             items.extend(events_under_prefix(commit, &prefix).map(|events| (commit.revision, events)));
         }
         // A long backlog takes long to read, and more events arrive meanwhile.
-        let limit = 2 * items.len() + QUEUE_LIMIT;
+        let limit = 2 * items.len() + QUEUE_LIMIT.load(Ordering::Relaxed);
         let queue =
             Arc::new(Queue { state: Mutex::new(QueueState { items, close_reason: None, limit }), wake: Notify::new() });
         inner.watchers.entry(prefix.clone()).or_default().push(queue.clone());
@@ -292,7 +292,7 @@ impl Queue {
         // The watcher has caught up, so free the memory that a large backlog needed.
         if state.items.capacity() > 1_024 {
             state.items.shrink_to(0);
-            state.limit = QUEUE_LIMIT;
+            state.limit = QUEUE_LIMIT.load(Ordering::Relaxed);
         }
         state.close_reason.clone().map_or(Ok(None), Err)
     }

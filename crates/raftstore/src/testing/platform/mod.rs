@@ -26,6 +26,11 @@ pub(crate) fn is_running() -> bool {
     seed().is_some()
 }
 
+/// Makes the store close slow watches so early that a simulation sees it happen.
+pub(crate) fn shorten_watch_queues() {
+    kybern_raftstore::platform::WATCH_QUEUE_LIMIT.store(64, std::sync::atomic::Ordering::Relaxed);
+}
+
 /// Returns placeholder TLS configurations for members whose connections do not use TLS.
 pub(crate) fn no_tls() -> (Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>) {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
