@@ -24,13 +24,14 @@ pub(crate) struct Pause {
     lock: Arc<VolumeLock>,
     /// The freeze, and the UIDs of its pods.
     frozen: Mutex<Option<(Freeze, BTreeSet<String>)>>,
-    /// The task that runs the hooks, and a sender whose drop starts the second ones.
-    hooks: Mutex<(Option<JoinHandle<()>>, Option<oneshot::Sender<()>>)>,
+    hook_task: Mutex<Option<JoinHandle<()>>>,
+    /// A sender whose drop starts the second hooks.
+    end_sender: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl Pause {
     pub(crate) fn new(volumes: Arc<LocalVolumes>, lock: Arc<VolumeLock>) -> Self {
-        Self { volumes, lock, frozen: Mutex::default(), hooks: Mutex::default() }
+        Self { volumes, lock, frozen: Mutex::default(), hook_task: Mutex::default(), end_sender: Mutex::default() }
     }
 
     fn pods(&self) -> BTreeSet<String> {
@@ -51,7 +52,8 @@ impl Pause {
             end.await.ok();
             volumes.run_after_hooks(volume).await;
         });
-        *self.hooks.lock() = (Some(task), Some(end_sender));
+        *self.hook_task.lock() = Some(task);
+        *self.end_sender.lock() = Some(end_sender);
         result.await.unwrap_or_else(|_| Err("the hooks did not run".into()))
     }
 
@@ -75,7 +77,7 @@ impl Pause {
 
     /// Thaws the pods, and starts their second hooks. Fails if a pod could write since the freeze.
     pub(crate) async fn thaw(&self) -> Result<(), String> {
-        let _start_hooks_on_return = self.hooks.lock().1.take();
+        let _start_hooks_on_return = self.end_sender.lock().take();
         let Some((freeze, pods)) = self.frozen.lock().take() else { return Ok(()) };
         let has_new_pod = !self.pods().is_subset(&pods);
         match freeze.end().await {
@@ -88,7 +90,7 @@ impl Pause {
     /// Thaws the pods, and waits for their hooks.
     pub(crate) async fn finish(&self) {
         self.thaw().await.ok();
-        let task = self.hooks.lock().0.take();
+        let task = self.hook_task.lock().take();
         if let Some(task) = task {
             task.await.ok();
         }

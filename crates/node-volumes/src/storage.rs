@@ -22,6 +22,8 @@ use std::fs::{DirBuilder, File, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
+/// Directories that must not be reported as volumes that nobody uses. `from_k3s` holds imported volumes.
+const OTHER_DIRS: [&str; 2] = ["from_k3s", "lost+found"];
 const IMAGES: &str = ".images";
 const INCOMING: &str = ".incoming";
 const ORIGINS: &str = ".origins";
@@ -67,7 +69,10 @@ impl StorageDir {
     /// Returns the names of all volumes, whether or not the cluster knows them.
     pub fn volumes(&self) -> Vec<String> {
         let is_volume = |path: PathBuf| path.is_dir() || self.image_dir(&path).is_some_and(|image| image.is_dir());
-        names(&self.root).into_iter().filter(|name| name != "lost+found" && is_volume(self.root.join(name))).collect()
+        names(&self.root)
+            .into_iter()
+            .filter(|name| !OTHER_DIRS.contains(&name.as_str()) && is_volume(self.root.join(name)))
+            .collect()
     }
 
     /// Returns the directory with a volume's files, which is not the volume's own path if its size is enforced.

@@ -29,9 +29,10 @@ struct PodsWithHooks;
 #[async_trait::async_trait]
 impl NodePods for PodsWithHooks {
     async fn find(&self, _: &str) -> Option<Value> {
-        Some(pod(
-            json!({"volumes.kybern.io/before-backup": r#"["lock"]"#, "volumes.kybern.io/after-backup": r#"["unlock"]"#}),
-        ))
+        Some(pod(json!({
+            "volumes.kybern.io/before-backup": r#"["lock"]"#,
+            "volumes.kybern.io/after-backup": r#"["unlock"]"#,
+        })))
     }
     fn freezer(&self, _: &str) -> Option<Freezer> {
         None
@@ -152,6 +153,7 @@ async fn an_unknown_volume_is_reported_and_kept_but_an_abandoned_copy_is_erased(
     let (agent, copy) = (node.start_agent(0, 0), node.storage.open_incoming("w", None).unwrap());
     agent.clean_up().await;
     assert!(copy.exists());
+    fs::create_dir(node.storage.root.join("from_k3s")).unwrap();
     tokio::time::advance(LONG * 1000).await;
     agent.clean_up().await;
     let volumes = agent.inspect(Vec::new()).await.unwrap().volumes;
