@@ -19,8 +19,8 @@ shift
 . "$here/cluster.sh"
 
 # No scenario depends on another. Those that change a guest for good, or need the second one, come last.
-scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs containerd-2 node-settings
-  daemons reboot power-cut systemd-driver upgrade wireguard laptop purge)
+scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs volumes containerd-2
+  node-settings daemons reboot power-cut systemd-driver upgrade wireguard laptop purge)
 # The image for another architecture lacks the packages that the others need.
 [ "$VM_ARCH" = "$(architecture)" ] || scenarios=(deployment)
 for name; do

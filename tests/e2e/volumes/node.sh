@@ -30,8 +30,8 @@ spec:
       - name: main
         image: kybern.local/web:1
         command: [sh, -c, "httpd -p 8080 -h /etc; trap exit TERM; while sleep 0.2; do echo >>/v/hot; done"]
-        livenessProbe: {httpGet: {port: 8080, path: /group}, initialDelaySeconds: 5, periodSeconds: 1, timeoutSeconds: 5,
-          failureThreshold: 1}
+        livenessProbe: {httpGet: {port: 8080, path: /group}, initialDelaySeconds: 5, periodSeconds: 1,
+          timeoutSeconds: 5, failureThreshold: 1}
         volumeMounts: [{name: v, mountPath: /v}, {name: v, mountPath: /sub, subPath: sub}]
       volumes: [{name: v, persistentVolumeClaim: {claimName: $1}}]
 YAML
