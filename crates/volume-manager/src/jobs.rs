@@ -75,7 +75,7 @@ impl Cluster {
         let ((source, sink), unused) = (link::pipe(), Meter::default());
         match tokio::join!(self.run_job(from.0, &from.1, source, meter), self.run_job(to.0, &to.1, sink, &unused)) {
             // Either failure may have caused the other.
-            (Err(sender), Err(receiver)) => bail!("{sender:#}; {receiver:#}"),
+            (Err(sender), Err(receiver)) => bail!("{receiver:#}; {sender:#}"),
             (sent, received) => sent.and(received).map(drop),
         }
     }

@@ -20,6 +20,8 @@ const SHORT_PASS: Duration = Duration::from_secs(3);
 const MAX_LIVE_PASSES: usize = 3;
 /// The waits between the attempts at a job, in milliseconds. Together, they outlast the restart of an agent.
 const RETRY_DELAYS: [u64; 6] = [250, 1_000, 2_000, 4_000, 8_000, 16_000];
+/// The limit for attempts that fail slowly, as on a disk that fills up.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The wait for a disruption budget, and for the rest of a group that a request is still marking.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
@@ -254,8 +256,12 @@ impl Mover {
 }
 
 async fn retry<'a>(attempt: impl Fn() -> BoxFuture<'a, Result<()>>) -> Result<()> {
+    let mut first_failure: Option<Instant> = None;
     for delay in RETRY_DELAYS {
         let Err(error) = attempt().await else { return Ok(()) };
+        if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
+            return Err(error);
+        }
         tracing::info!("repeating a step of a move: {error:#}");
         sleep(Duration::from_millis(delay)).await;
     }

@@ -6,7 +6,7 @@ use crate::claims::Record;
 use anyhow::Result;
 use kybern_volume_api::job::AssignedVolume;
 use kybern_volume_api::volume::{Volume, encode};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,16 +22,20 @@ pub(super) fn start(leader: &Arc<Leader>, volumes: &[Volume], tasks: &mut Tasks)
     for volume in volumes.iter().filter(|volume| !volume.node.is_empty()) {
         by_node.entry(&volume.node).or_default().push(volume);
     }
+    let mut names = BTreeSet::new();
     for (node, volumes) in by_node {
         // A new or resized volume changes the task's name, so that the node learns of it at once.
         let mut state = DefaultHasher::new();
         volumes.iter().for_each(|v| (&v.name, &v.claim_uid, v.requested_bytes, v.is_used).hash(&mut state));
         let slots = vec![(format!("inspect {node}"), 1), ("inspect".into(), 16)];
         let task = Task { name: format!("inspect {node} {:x}", state.finish()), slots, max_backoff: INTERVAL };
+        names.insert(task.name.clone());
         if tasks.may_start(&task) && leader.cluster.is_ready(node) {
             tasks.start(task, Box::pin(run(leader.clone(), node.into(), volumes.into_iter().cloned().collect())));
         }
     }
+    // A volume that moves back to a node brings an earlier name back, but the node may have dropped its record.
+    tasks.forget(|name| name.starts_with("inspect ") && !names.contains(name));
 }
 
 async fn run(leader: Arc<Leader>, node: String, volumes: Vec<Volume>) -> Result<Duration> {

@@ -62,6 +62,11 @@ impl Tasks {
         }
     }
 
+    /// Drops the delays of the tasks with these names.
+    pub(super) fn forget(&mut self, is_obsolete: impl Fn(&str) -> bool) {
+        self.delays.retain(|name, _| !is_obsolete(name));
+    }
+
     /// Waits until a task or a delay ends.
     pub(super) async fn wait(&mut self) {
         let next = self.delays.values().map(|(start, _)| *start).filter(|start| Some(*start) > self.pass_start).min();

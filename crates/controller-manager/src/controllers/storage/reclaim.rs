@@ -96,7 +96,9 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
             plan.add_action(set_reclaim_request(node, &key.name, json!("delete")));
         }
         (Some(_), Some("done")) => {
-            plan.add_action(delete_volume(format!("Deleted the volume and its files on node {node_name}")));
+            plan.add_action(delete_volume(format!(
+                "Deleted the volume; node {node_name} has trashed or erased its files"
+            )));
         }
         (Some(_), Some(_)) => {}
     }
