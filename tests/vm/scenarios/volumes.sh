@@ -35,6 +35,8 @@ start_user restored
 expect 'line*' in_pod restored 'cat /v/log'
 configure_server
 
+programs=$(tests/support/debian-packages.sh trixie e2fsprogs libext2fs2t64)
+(cd "$programs" && tar -c usr/sbin/{mke2fs,mkfs.ext4,resize2fs,e2fsck} usr/lib/*/lib{e2p,ext2fs}.*) | on 1 tar -xC /
 kube apply --validate=false --filename - <<YAML
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
