@@ -61,6 +61,7 @@ phase "build of the tests" build_tests
 phase "quick checks" "$program_dir/xtask" verify format tidy pages deps deny
 phase "tests of the crates" tests/crates.sh
 phase "controller scenarios" "$program_dir/xtask" compare --controllers --program "$program_dir/kybern"
+phase "kybern-envtest" tests/packaging/envtest.sh "$program_dir/kybern-envtest"
 start_checks
 if [ "${SKIP_E2E:-}" = 1 ]; then
   record_skip "all end-to-end tests and the tutorial: SKIP_E2E is set"
