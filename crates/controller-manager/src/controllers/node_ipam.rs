@@ -59,11 +59,14 @@ fn plan(context: &PlanContext<'_>, cluster_cidrs: ClusterCidrs) -> Plan {
     taken.extend(reservations.values().flatten());
 
     let (mut plan, mut assignments) = (Plan::none(), Vec::new());
+    let mut is_exhausted = false;
     for item in waiting {
         let metadata = &item.object.metadata;
         let find_free = |cidr| node_cidrs(cidr).take(MAX_NODE_RANGES).find(|range| is_free(*range, &taken));
         let reserved = reservations.get(&metadata.uid).cloned();
-        let Some(ranges) = reserved.or_else(|| cluster_cidrs.ranges().map(find_free).collect()) else {
+        let allocate = || if is_exhausted { None } else { cluster_cidrs.ranges().map(find_free).collect() };
+        let Some(ranges) = reserved.or_else(allocate) else {
+            is_exhausted = true;
             plan.add_event(EventRecord {
                 involved_object: reference::<Node>(&item.object),
                 warning: true,
