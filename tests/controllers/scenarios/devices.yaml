@@ -13,6 +13,7 @@
     - create Pod a: {spec.resourceClaims: *claims}
     - set ResourceSlice gpu: {spec.devices.0.taints: null}
 - name: a toleration keeps the pod of a tainted device
+  differs: Kubernetes 1.34 ignores the toleration (kubernetes/kubernetes#134434)
   steps:
     - *device
     - create ResourceClaimTemplate tolerant: {spec.spec.devices.requests.0.exactly.tolerations: [{key: a, operator: Exists, effect: NoExecute}]}

@@ -122,6 +122,7 @@
     - set Pod work-0-*: {state: exit-2}
     - set Pod work-1-*: {state: exit-0}
 - name: a success policy outlasts a failed index
+  differs: Kubernetes also lists the index that it stops after the success as failed
   steps:
     - create Job work:
         spec: {completionMode: Indexed, completions: 3, parallelism: 3, backoffLimitPerIndex: 0}

@@ -162,6 +162,7 @@
     - create StatefulSet db: {spec.ordinals.start: 2, spec.updateStrategy.rollingUpdate.partition: 2}
     - set StatefulSet db: {image: v2}
 - name: a parallel rollback replaces the broken pod
+  differs: Kubernetes 1.34 gets stuck with MaxUnavailableStatefulSet (kubernetes/kubernetes#137409)
   steps:
     - create StatefulSet db: {spec.podManagementPolicy: Parallel}
     - set StatefulSet db: {image: broken}
