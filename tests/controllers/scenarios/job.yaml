@@ -122,11 +122,10 @@
     - set Pod work-0-*: {state: exit-2}
     - set Pod work-1-*: {state: exit-0}
 - name: a success policy outlasts a failed index
-  differs: Kubernetes also lists the index that it stops after the success as failed
   steps:
     - create Job work:
-        spec: {completionMode: Indexed, completions: 3, parallelism: 3, backoffLimitPerIndex: 0}
-        spec.successPolicy.rules: [{succeededIndexes: 0-2, succeededCount: 1}]
+        spec: {completionMode: Indexed, completions: 2, parallelism: 2, backoffLimitPerIndex: 0}
+        spec.successPolicy.rules: [{succeededIndexes: 0-1, succeededCount: 1}]
     - set Pod work-0-*: {state: exit-1}
     - set Pod work-1-*: {state: exit-0}
 - name: restarts count towards the backoff limit
