@@ -44,7 +44,10 @@ impl Rollout<'_> {
         if let Some(condition) = self.progressing_condition(progress, &status, &conditions) {
             self.set_condition(&mut conditions, condition);
         }
-        self.update_replica_failure(&mut conditions);
+        // As in Kubernetes, pausing freezes this condition.
+        if !self.is_paused() {
+            self.update_replica_failure(&mut conditions);
+        }
         if let Some(deadline) = self.next_progress_deadline(&conditions) {
             plan.requeue_at(deadline, self.context.now);
         }
