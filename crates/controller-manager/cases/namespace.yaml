@@ -8,13 +8,14 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
-    want: [{batch: [{delete: pods shop p, uid: p}]}]
+    want: [{require-current: namespaces shop}, {batch: [{delete: pods shop p, uid: p}]}]
   - name: while pods terminate, nothing else is deleted, and the conditions report this
     key: shop
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z"}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want:
+      - require-current: namespaces shop
       - patch: namespaces shop /status
         with:
           status:
@@ -30,6 +31,7 @@ cases:
     objects:
       - {apiVersion: apps/v1, kind: Deployment, metadata: {name: d, namespace: shop, uid: d, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [example.com/hold]}}
     want:
+      - require-current: namespaces shop
       - patch: namespaces shop /status
         with:
           status:
@@ -44,10 +46,11 @@ cases:
     objects:
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shopping, uid: d}}
-    want: [{batch: [{delete: configmaps shop c, uid: c}]}]
+    want: [{require-current: namespaces shop}, {batch: [{delete: configmaps shop c, uid: c}]}]
   - name: an empty namespace is finalized with its events, after a check against the server
     key: shop
     want:
+      - require-current: namespaces shop
       - batch: [{delete: events shop}]
       - {}
       - update: namespaces shop /finalize
@@ -62,6 +65,7 @@ cases:
     objects:
       - &metrics {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1beta1.metrics.k8s.io}, spec: {group: metrics.k8s.io, version: v1beta1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: metrics-server}}, status: {conditions: [{type: Available, status: "False"}]}}
     want:
+      - require-current: namespaces shop
       - patch: namespaces shop /status
         with:
           status:
@@ -76,12 +80,13 @@ cases:
     objects:
       - *metrics
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
-    want: [{batch: [{delete: configmaps shop c, uid: c}]}, {patch: namespaces shop /status}]
+    want: [{require-current: namespaces shop}, {batch: [{delete: configmaps shop c, uid: c}]}, {patch: namespaces shop /status}]
   - name: an extension API server that is not discovered yet blocks finalization
     key: shop
     objects:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v2.wardle.example.com}, spec: {group: wardle.example.com, version: v2, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}
     want:
+      - require-current: namespaces shop
       - patch: namespaces shop /status
         with:
           status:
@@ -97,6 +102,7 @@ cases:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.wardle.example.com}, spec: {group: wardle.example.com, version: v1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.}, spec: {version: v1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "False"}]}}
     want:
+      - require-current: namespaces shop
       - batch: [{delete: events shop}]
       - {}
       - {update: namespaces shop /finalize}

@@ -12,6 +12,7 @@
 //! is polled.
 
 mod admission_watches;
+mod confirmation;
 mod controller_refs;
 mod controllers;
 mod disruption_target;

@@ -4,6 +4,7 @@
 mod aggregated;
 mod conditions;
 
+use crate::confirmation::confirmed;
 use crate::kinds::ServedKinds;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
@@ -89,12 +90,17 @@ fn plan(
     }
     let discovery_failure = aggregated::discovery_failure(context.view, aggregated_resources);
     let discovery_failure = discovery_failure.as_deref();
+    // All deletions are confirmed, because the view may show the contents of a new namespace with the same name.
     // Delete pods first, because they may need the namespace's other objects while they shut down.
     let pod_resources = [typed::resource::<Pod>()];
     if context.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
         let deletions = delete_contents(context.view, &key.name, pod_resources.iter());
         let status = conditions::update_conditions(context, &namespace, &pod_resources, discovery_failure)?;
-        return Ok(Plan::independent([deletions, Plan::action(status)]));
+        return Ok(confirmed::<Namespace>(
+            context,
+            ("", &key.name),
+            Plan::independent([deletions, Plan::action(status)]),
+        ));
     }
     let mut status = None;
     let has_contents = namespaced_resources
@@ -117,7 +123,7 @@ fn plan(
         plan.require(Precondition::Empty { resources, namespace: key.name.clone() });
         plan.add_action(finalize(namespace)?);
     }
-    Ok(plan)
+    Ok(confirmed::<Namespace>(context, ("", &key.name), plan))
 }
 
 /// Deletes the namespace's objects of these resources, except those that are already being deleted.

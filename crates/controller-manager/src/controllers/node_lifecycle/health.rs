@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use kybern_client::store::Item;
-use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, time_after};
+use kybern_reconcile::plan::time_after;
 use kybern_reconcile::view::PlanContext;
 
 /// Status of the Ready condition.
@@ -55,22 +55,6 @@ pub(super) fn heartbeat_deadline(
     let last_heartbeat = lease.map(|lease| lease.last_observed_change).max(status.map(|status| status.observed_at));
     let created_at = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
     Some(time_after(last_heartbeat.or(created_at)?, NODE_MONITOR_GRACE_PERIOD))
-}
-
-/// Makes a plan depend on the API server's confirmation that an object is as the view shows it. On an overloaded
-/// server, the view can lack a heartbeat or a node's recovery.
-pub(super) fn confirmed<K: k8s_openapi::Resource>(
-    context: &PlanContext<'_>,
-    (namespace, name): (&str, &str),
-    writes: Plan,
-) -> Plan {
-    let mut plan = Plan::none();
-    if !writes.is_empty() {
-        let revision = context.view.get::<K>(namespace, name).map(|item| item.object.revision);
-        plan.require(Precondition::Current { object: ObjectRef::typed::<K>(namespace, name), revision });
-    }
-    plan.extend(writes);
-    plan
 }
 
 /// Returns the status of the Ready condition.

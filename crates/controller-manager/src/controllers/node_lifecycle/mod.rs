@@ -10,6 +10,7 @@ mod health;
 mod taints;
 mod zones;
 
+use crate::confirmation::confirmed;
 use crate::extracts::{NodeExtract, PodExtract};
 use crate::indexes::PODS_BY_NODE;
 use eviction::PendingEvictions;
@@ -152,14 +153,14 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     // which may fail.
     let mut plan = if are_taints_stored { evictions.report_cancellations(&mut memory.evictions) } else { Plan::none() };
     plan.remember(memory);
-    let pod_changes = health::confirmed::<Node>(context, ("", name), Plan::independent([readiness, evictions.plan]));
+    let pod_changes = confirmed::<Node>(context, ("", name), Plan::independent([readiness, evictions.plan]));
     let writes = Plan::independent([pod_changes, node_update]);
     match alive_until {
         Some(deadline) => {
             plan.extend(writes);
             plan.requeue_at(deadline, context.steady_now);
         }
-        None => plan.extend(health::confirmed::<Lease>(context, (LEASE_NAMESPACE, name), writes)),
+        None => plan.extend(confirmed::<Lease>(context, (LEASE_NAMESPACE, name), writes)),
     }
     Ok(plan)
 }
