@@ -33,7 +33,7 @@ pub(crate) async fn run(world: World) -> Result<(), String> {
 struct Scenario {
     world: World,
     objects: RefCell<Objects>,
-    /// The time and the key of the last write to an object, apart from heartbeats and events.
+    /// The time and the key of the last write to an object, apart from heartbeats, events and retries of denied deletions.
     last_write: RefCell<(Duration, String)>,
 }
 
@@ -44,6 +44,8 @@ impl Scenario {
         crate::nodes::start(&self.world, end);
         users.prepare().await.map_err(Violation::new)?;
         tokio::join!(users.run(end), self.world.inject_faults(duration));
+        // Delayed requests may still arrive.
+        sleep(POLL_INTERVAL).await;
         users.finish().await.map_err(Violation::new)?;
         self.converge(QUIET_PERIOD, convergence::pending_work).await?;
         users.clean_up().await.map_err(Violation::new)?;
@@ -56,10 +58,12 @@ impl Scenario {
             let (mut objects, faults) = (self.objects.borrow_mut(), self.world.faults());
             for change in &commit.changes {
                 let is_periodic = ["/leases/", "/events/"].iter().any(|plural| change.key.contains(plural));
-                if change.key.starts_with("/registry/") && !is_periodic {
+                let new = objects.apply(&commit, change);
+                let is_retry = new.as_ref().is_some_and(|new| convergence::may_be_retry(&objects, new));
+                if change.key.starts_with("/registry/") && !is_periodic && !is_retry {
                     self.last_write.replace((commit.at, change.key.clone()));
                 }
-                if let Some(new) = objects.apply(&commit, change)
+                if let Some(new) = new
                     && let Some(violation) = promises::check(&objects, &new, &faults)
                 {
                     return violation;

@@ -49,6 +49,13 @@ pub(crate) fn leftover(objects: &Objects, world: &World) -> Option<Violation> {
     })
 }
 
+/// Returns true if a write may belong to a preemption that is repeated because its victim is protected.
+pub(crate) fn may_be_retry(objects: &Objects, written: &Object) -> bool {
+    written.kind == POD
+        && (written.is_protected() || written.node().is_empty())
+        && objects.of(POD).any(|pod| pod.is_protected() && pod.has_condition("DisruptionTarget"))
+}
+
 fn check_object(objects: &Objects, object: &Object) -> Outcome {
     if object.is_deleted() {
         return require(object.is_protected() || is_deletion_blocked(objects, object), "is still terminating");

@@ -119,7 +119,11 @@ impl<'a> Change<'a> {
     /// Returns the old version if this change deletes it, and no user has deleted the object or its namespace.
     fn deleted_by_controller(&self) -> Option<&'a Object> {
         let old = self.old.filter(|old| self.new.is_deleted() && !old.is_deleted())?;
-        let namespace = since(self.objects.versions(NAMESPACE, "", &old.namespace), self.horizon);
+        let created_at = self.objects.versions_of(old).iter().find(|version| version.uid == old.uid)?.at;
+        let namespace = since(
+            self.objects.versions(NAMESPACE, "", &old.namespace),
+            created_at.saturating_sub(Duration::from_millis(1)),
+        );
         let is_requested = self.objects.requested_deletions.contains(&old.uid);
         (!is_requested && !namespace.iter().any(|version| version.is_deleted())).then_some(old)
     }
