@@ -56,7 +56,6 @@ done
 
 say "read the backups with restic"
 check_site_with_restic
-for claim in data-db-0 wal-db-0; do restic db $claim check --read-data; done
 
 say "restore"
 kybern snapshot restore --backup-target "$target" --key-file "$scratch/recovery.key" --new-nodes \

@@ -84,7 +84,8 @@ damage_block() {
   fails restore
   [ "$(count_writes "copy-$copies")" = 0 ] || die "a pod has started on a damaged backup"
   delete_copy
-  eventually prints damaged kybern volume backups -n db
+  eventually prints BackupDamaged kubectl get events -n db
+  kubectl delete --raw /api/v1/namespaces/db/events >/dev/null
 }
 
 # Runs an operation, which may fail, and injects a fault meanwhile: OPERATION FAULT
