@@ -288,3 +288,12 @@ cases:
     want:
       - patch: daemonsets.apps shop log /status
       - batch: [{create: pods shop, object: {metadata: {labels: {pod-template-generation: "2"}}}}]
+  - name: with maxSurge, a ready old pod is kept even within its minReadySeconds
+    key: shop/log
+    at: 5
+    with:
+      DaemonSet log: {spec: {minReadySeconds: 30, updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: 2, numberAvailable: 2, numberUnavailable: 1}}
+      Pod log-1: {metadata: {labels: {controller-revision-hash: old}}, status: {conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    objects:
+      - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2030-01-01T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: []}}
+    want: [{requeue: 25}]

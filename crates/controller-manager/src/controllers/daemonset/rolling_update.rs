@@ -76,7 +76,7 @@ impl<'a> DaemonSetSync<'a> {
                 (None, Some(old)) if !node.should_run => obsolete_pods.push((is_old_available, old)),
                 (None, Some(_)) if is_old_available => available_nodes.push(node),
                 (None, Some(_)) => unavailable_nodes.push(node),
-                (Some(_), Some(old)) if !is_old_available || is_new_available => to_delete.push(old),
+                (Some(_), Some(old)) if !old.extract.ready || is_new_available => to_delete.push(old),
                 (Some(_), Some(_)) => surging_count += 1,
             }
         }
