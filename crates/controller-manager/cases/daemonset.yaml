@@ -297,3 +297,15 @@ cases:
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2030-01-01T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: []}}
     want: [{requeue: 25}]
+  - name: a new template ends the backoff
+    key: shop/log
+    at: 1
+    with:
+      DaemonSet log: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: null}}}
+      Pod log-1: {metadata: {creationTimestamp: "2030-01-01T00:00:00Z", labels: {controller-revision-hash: old}, annotations: {kybern.io/failed-before: "11"}}, status: {phase: Failed, conditions: []}}
+    want:
+      - patch: daemonsets.apps shop log /status
+      - replace:
+          - - event: "Warning FailedDaemonPod: Found failed daemon pod shop/log-1 on node n1, will try to kill it"
+            - {delete: pods shop log-1}
+            - {create: pods shop, object: {metadata: {annotations: {kybern.io/failed-before: "1"}}}}

@@ -129,7 +129,9 @@ impl<'a> DaemonSetSync<'a> {
     ) -> Result<(), Error> {
         let now = self.context.now;
         let age = now.as_second().saturating_sub(daemon_pod.object.metadata.creation_timestamp);
-        let failures = if age > FAILURE_RESET_SECONDS { 0 } else { pod::previous_failures(daemon_pod)? };
+        // The failures of an earlier template do not delay the current one.
+        let should_reset = age > FAILURE_RESET_SECONDS || !self.is_updated(daemon_pod);
+        let failures = if should_reset { 0 } else { pod::previous_failures(daemon_pod)? };
         let created_at = Timestamp::from_second(daemon_pod.object.metadata.creation_timestamp).unwrap_or(now);
         let replace_at = time_after(created_at, backoff(failures));
         if replace_at > now {
