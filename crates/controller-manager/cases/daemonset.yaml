@@ -309,3 +309,16 @@ cases:
           - - event: "Warning FailedDaemonPod: Found failed daemon pod shop/log-1 on node n1, will try to kill it"
             - {delete: pods shop log-1}
             - {create: pods shop, object: {metadata: {annotations: {kybern.io/failed-before: "1"}}}}
+  - name: with maxSurge, failures are also counted next to the old pod
+    key: shop/log
+    at: 8
+    with:
+      DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: 2}}
+      Pod log-1: {metadata: {labels: {controller-revision-hash: old}}}
+    objects:
+      - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2030-01-01T00:00:00Z", annotations: {kybern.io/failed-before: "4"}, labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, conditions: []}}
+    want:
+      - replace:
+          - - event: "Warning FailedDaemonPod: Found failed daemon pod shop/log-z on node n1, will try to kill it"
+            - {delete: pods shop log-z}
+            - {create: pods shop, object: {metadata: {annotations: {kybern.io/failed-before: "5"}}}}

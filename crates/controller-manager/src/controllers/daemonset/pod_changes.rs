@@ -110,14 +110,19 @@ impl<'a> DaemonSetSync<'a> {
                 _ => running_pods.push(*daemon_pod),
             }
         }
+        // A failed surge pod is replaced here, because the rolling update would lose its failure count.
+        let replaces_surge_pod = changes.pods_to_delete.iter().any(|p| self.is_updated(p))
+            && !running_pods.iter().any(|p| self.is_updated(p))
+            && self.max_surge() > 0;
         if self.max_surge() == 0 {
             changes.pods_to_delete.extend(running_pods.into_iter().skip(1));
         } else {
             changes.pods_to_delete.extend(self.surplus_pods(&running_pods));
         }
-        // Only create a replacement if all of the node's pods are deleted now. Otherwise it would be a surplus pod.
-        changes.should_create_pod =
-            changes.should_create_pod && node.should_run && changes.pods_to_delete.len() == node.pods.len();
+        // Any other replacement would be a surplus pod, unless all of the node's pods are deleted now.
+        changes.should_create_pod = changes.should_create_pod
+            && node.should_run
+            && (replaces_surge_pod || changes.pods_to_delete.len() == node.pods.len());
         Ok(())
     }
 
