@@ -610,3 +610,9 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, labels: {job: work}, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {}}
     want: [{patch: pods shop a, with: {metadata: {finalizers: []}}}]
+  - name: a pod that was deleted as surplus causes no backoff while it terminates
+    key: shop/work
+    with: {Job work: {status: {active: 2, terminating: 1}}}
+    objects:
+      - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], deletionTimestamp: "2030-01-01T00:00:30Z", deletionGracePeriodSeconds: 30}, spec: {nodeName: n1}, status: {phase: Running}}
+    want: [{batch: [{create: pods shop}, {create: pods shop}]}]

@@ -31,7 +31,9 @@ fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
 /// last success.
 pub(super) fn job_backoff(sync: &JobSync<'_>) -> Option<Timestamp> {
     let mut results = sync.recorded_results.clone();
-    sync.pods.iter().for_each(|pod| results.add(pod, &sync.spec));
+    // Surplus pods lose their finalizer before they are deleted. Other deleted pods are already recorded.
+    let pods = sync.pods.iter().filter(|pod| pod.is_tracked() || !pod.inner.is_deleting());
+    pods.for_each(|pod| results.add(pod, &sync.spec));
     let (count, last_failure) = results.recent_failures()?;
     backoff_end(count, last_failure).filter(|at| *at > sync.now)
 }
