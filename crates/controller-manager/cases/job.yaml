@@ -616,3 +616,11 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], deletionTimestamp: "2030-01-01T00:00:30Z", deletionGracePeriodSeconds: 30}, spec: {nodeName: n1}, status: {phase: Running}}
     want: [{batch: [{create: pods shop}, {create: pods shop}]}]
+  - name: a success policy needs at least one success
+    key: shop/work
+    with: {Job work: {spec: {completionMode: Indexed, successPolicy: {rules: [{succeededCount: 0}]}}, status: {active: 2}}}
+    want: [{batch: [{create: pods shop}, {create: pods shop}]}]
+  - name: a success rule with an empty list of indexes never matches
+    key: shop/work
+    with: {Job work: {spec: {completionMode: Indexed, successPolicy: {rules: [{succeededIndexes: ""}]}}, status: {active: 2, succeeded: 1, completedIndexes: "0"}}}
+    want: [{batch: [{create: pods shop}, {create: pods shop}]}]

@@ -144,7 +144,7 @@ fn check_failed_indexes(sync: &JobSync<'_>) -> Option<JobOutcome> {
 }
 
 fn check_success_policy(sync: &JobSync<'_>) -> Option<JobOutcome> {
-    let policy = sync.spec.0.success_policy.as_ref().filter(|_| sync.spec.is_indexed())?;
+    let policy = sync.spec.0.success_policy.as_ref().filter(|_| !sync.indexes.succeeded.is_empty())?;
     let rule_index = matching_rule(policy, &sync.indexes.succeeded, sync.spec.index_count())?;
     Some(JobOutcome::success("SuccessPolicy", format!("Matched rules at index {rule_index}")))
 }
@@ -157,7 +157,7 @@ fn matching_rule(policy: &SuccessPolicy, succeeded: &Indexes, completions: u32) 
         match (required_indexes, required_count) {
             (Some(required_indexes), required_count) => {
                 let matched = required_indexes.intersection(succeeded).len();
-                matched >= required_count.unwrap_or(required_indexes.len())
+                !required_indexes.is_empty() && matched >= required_count.unwrap_or(required_indexes.len())
             }
             (None, Some(required_count)) => succeeded.len() >= required_count,
             (None, None) => false,
