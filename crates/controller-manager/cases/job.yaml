@@ -624,3 +624,10 @@ cases:
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, successPolicy: {rules: [{succeededIndexes: ""}]}}, status: {active: 2, succeeded: 1, completedIndexes: "0"}}}
     want: [{batch: [{create: pods shop}, {create: pods shop}]}]
+  - name: the backoff starts when the sidecars have stopped
+    key: shop/work
+    at: 32
+    with: {Job work: {status: {failed: 1}}}
+    objects:
+      - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}], initContainerStatuses: [{name: proxy, state: {terminated: {exitCode: 137, finishedAt: "2030-01-01T00:00:30Z"}}}]}}
+    want: [{requeue: 8}]

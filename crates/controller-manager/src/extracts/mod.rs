@@ -167,6 +167,9 @@ fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> 
     };
     let deleted_at = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
     let last_finish = finish_times.and_then(|finish_times| finish_times.into_iter().max());
+    // Sidecars stop after the other containers.
+    let init_finish_times = status.init_container_statuses.iter().filter_map(ContainerStatusView::finished_at);
+    let last_finish = last_finish.map(|at| init_finish_times.fold(at, i64::max));
     last_finish.or_else(not_ready_since).or_else(deleted_at).unwrap_or(object.metadata.creation_timestamp)
 }
 
