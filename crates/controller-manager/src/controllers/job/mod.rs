@@ -60,7 +60,10 @@ fn watch_pods() -> Watch {
     let owner_watch = watch_claimed::<Pod, Job>();
     Watch::mapped::<Pod>(move |delta, view| {
         let mut keys = (owner_watch.keys)(delta, view);
-        let key_if_orphan = |pod: &Item| orphan::orphan_key(pod).filter(|_| orphan::is_orphan(pod, view));
+        // A pod that is being deleted may belong to a Job that finished before the pod appeared.
+        let may_be_orphan =
+            |pod: &Item| pod.object.metadata.deletion_timestamp.is_some() || orphan::is_orphan(pod, view);
+        let key_if_orphan = |pod: &Item| orphan::orphan_key(pod).filter(|_| may_be_orphan(pod));
         keys.extend(delta.new.as_ref().and_then(key_if_orphan));
         keys
     })
@@ -112,5 +115,26 @@ fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut [
             pod.object.metadata.finalizers.iter().map(|f| f.as_str()).filter(|f| *f != pods::TRACKING_FINALIZER);
         let tracking_finalizer = is_adoption.then_some(pods::TRACKING_FINALIZER);
         patch["metadata"]["finalizers"] = json!(finalizers.chain(tracking_finalizer).collect::<Vec<_>>());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use crate::kinds::ServedKinds;
+
+    #[test]
+    fn a_deleted_pod_of_a_finished_job_is_queued() {
+        let job = json!({"kind": "Job", "apiVersion": "batch/v1",
+            "metadata": {"name": "work", "namespace": "shop", "uid": "j"},
+            "status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+        let owners = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "work", "uid": "j", "controller": true}]);
+        let metadata = json!({"name": "late", "namespace": "shop", "uid": "late", "ownerReferences": owners,
+            "finalizers": ["batch.kubernetes.io/job-tracking"], "deletionTimestamp": "2030-01-01T00:00:00Z"});
+        let view = View::new(sources(&ServedKinds::default(), &[job, json!({"kind": "Pod", "metadata": metadata})]));
+        let delta = Delta { old: None, new: view.get::<Pod>("shop", "late").cloned() };
+        let keys = (watch_pods().keys)(&delta, &view);
+        assert!(keys.iter().any(orphan::is_pod_key), "{keys:?}");
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         plan.add_action(tracking::remove_finalizer(&pod.object));
         return Ok(plan);
     }
-    let owner = pod.object.metadata.controller().filter(|o| o.kind == "Job");
+    let owner = pod.object.metadata.controller().filter(|o| o.kind == "Job" && o.api_version.starts_with("batch/"));
     let Some(job) = owner.and_then(|o| context.view.get::<Job>(&key.namespace, &o.name)) else { return Ok(plan) };
     let job: Job = decode(job)?;
     let is_managed = JobSpecView::from_job(&job).is_some_and(JobSpecView::is_managed_here);
