@@ -304,3 +304,7 @@ cases:
       - {kind: PersistentVolume, metadata: {name: v}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: gone, uid: gone}}, status: {phase: Released}}
       - {kind: Pod, metadata: {name: user, namespace: shop}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: gone}}]}, status: {phase: Running}}
     want: [{event: "Normal VolumeFailedRecycle: Volume is used by pods: shop/user"}, {requeue: 15}]
+  - name: a migrated volume loses the finalizer of its in-tree provisioner
+    key: volume v
+    objects: [{kind: PersistentVolume, metadata: {name: v, finalizers: [kubernetes.io/pv-controller, other], annotations: {pv.kubernetes.io/migrated-to: ebs.csi.aws.com}}, spec: {}, status: {phase: Available}}]
+    want: [{patch: persistentvolumes v, with: {metadata: {finalizers: [other]}}}]

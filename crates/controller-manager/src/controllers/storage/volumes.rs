@@ -1,7 +1,7 @@
 //! Maintains the phase of PersistentVolumes, and releases them when their claim is deleted.
 
 use super::extracts::{BOUND_BY_CONTROLLER, ClaimExtract, MIGRATED_TO, VolumeExtract};
-use super::{merge_patch, recycle};
+use super::{merge_patch, recycle, remove_finalizer};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kybern_api::csi_migration::migrated_driver;
 use kybern_client::store::Item;
@@ -10,6 +10,9 @@ use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, Precondition, reference};
 use kybern_reconcile::view::PlanContext;
+
+/// The finalizer that Kubernetes put on the volumes of its in-tree provisioners. No CSI driver removes it.
+const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 /// Updates a volume's phase according to its claim.
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -20,6 +23,12 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         // The driver's external-provisioner deletes only volumes with this annotation.
         let patch = json!({"metadata": {"annotations": {MIGRATED_TO: driver}}});
         plan.add_action(merge_patch::<PersistentVolume>(item, "", patch));
+        return Ok(plan);
+    }
+    if !extract.migrated_to.is_empty()
+        && let Some(removal) = remove_finalizer::<PersistentVolume>(item, IN_TREE_FINALIZER)
+    {
+        plan.add_action(removal);
         return Ok(plan);
     }
     let Some((name, uid)) = extract.claim.as_ref().filter(|(_, uid)| !uid.is_empty()) else {
