@@ -308,3 +308,9 @@ cases:
     key: volume v
     objects: [{kind: PersistentVolume, metadata: {name: v, finalizers: [kubernetes.io/pv-controller, other], annotations: {pv.kubernetes.io/migrated-to: ebs.csi.aws.com}}, spec: {}, status: {phase: Available}}]
     want: [{patch: persistentvolumes v, with: {metadata: {finalizers: [other]}}}]
+  - name: a reserved volume with another volumeMode is reported on both sides
+    key: volume v
+    objects: [{kind: PersistentVolume, metadata: {name: v}, spec: {volumeMode: Block, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Pending}}]
+    want:
+      - event: 'Warning VolumeMismatch: Cannot bind PersistentVolume to requested PersistentVolumeClaim "data" due to incompatible volumeMode.'
+      - event: 'Warning VolumeMismatch: Cannot bind PersistentVolume "v" to requested PersistentVolumeClaim due to incompatible volumeMode.'

@@ -36,8 +36,9 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         set_phase(context, item, extract, "Available", &mut plan);
         return Ok(plan);
     };
-    let claim = context.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
-    let Some(claim) = claim.filter(|c| c.object.metadata.uid == *uid).and_then(Item::extract::<ClaimExtract>) else {
+    let claim_item = context.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
+    let Some(claim) = claim_item.filter(|c| c.object.metadata.uid == *uid).and_then(Item::extract::<ClaimExtract>)
+    else {
         if extract.phase != "Released" && extract.phase != "Failed" {
             // The view may not yet contain a claim that was just created, so check with the API server.
             let object = ObjectRef::typed::<PersistentVolumeClaim>(name.namespace.clone(), name.name.clone());
@@ -63,8 +64,23 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     } else if !claim.volume.is_empty() {
         // The claim was bound to another volume, so this one is available again.
         plan.add_action(unbind(item, extract));
+    } else if let Some(claim_item) = claim_item.filter(|_| claim.is_block != extract.is_block) {
+        report_mode_mismatch(item, claim_item, &mut plan);
     }
     Ok(plan)
+}
+
+/// Records on both objects that a volume does not have the `volumeMode` of the claim for which it is reserved.
+fn report_mode_mismatch(volume: &Item, claim: &Item, plan: &mut Plan) {
+    let on_volume = format!("to requested PersistentVolumeClaim {:?}", claim.object.metadata.name);
+    let on_claim = format!("{:?} to requested PersistentVolumeClaim", volume.object.metadata.name);
+    for (involved_object, text) in [
+        (reference::<PersistentVolume>(&volume.object), on_volume),
+        (reference::<PersistentVolumeClaim>(&claim.object), on_claim),
+    ] {
+        let message = format!("Cannot bind PersistentVolume {text} due to incompatible volumeMode.");
+        plan.add_event(EventRecord { involved_object, warning: true, reason: "VolumeMismatch".into(), message });
+    }
 }
 
 /// Returns true if a provisioner will delete the volume. A driver's external-provisioner also deletes manually created
