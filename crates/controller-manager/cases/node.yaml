@@ -235,3 +235,10 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, creationTimestamp: "2030-01-01T00:00:10Z"}, spec: {nodeName: n1, tolerations: [{key: own, operator: Exists, tolerationSeconds: 15}]}}
     want: [{requeue: 5}]
+  - name: a node whose Lease is deleted has time to create another
+    key: n1
+    before: [10]
+    at: 40
+    deleted: [Lease n1]
+    with: *heartbeat
+    want: [{requeue: 50}]

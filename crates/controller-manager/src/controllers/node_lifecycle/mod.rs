@@ -38,6 +38,7 @@ const BETA_LABELS: [(&str, &str); 2] =
 #[derive(Debug, Clone, Default, PartialEq)]
 struct NodeMemory {
     heartbeat: Option<StatusHeartbeat>,
+    had_lease: bool,
     evictions: PendingEvictions,
 }
 
@@ -132,6 +133,12 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<Node>("", name) else { return Ok(Plan::none()) };
     let node: Node = decode(item)?;
     let mut memory: NodeMemory = context.memory.get();
+    let has_lease = context.view.get::<Lease>(LEASE_NAMESPACE, name).is_some();
+    if memory.had_lease && !has_lease {
+        // The time of the last renewal was deleted with the Lease, so the grace period starts again.
+        memory.heartbeat = None;
+    }
+    memory.had_lease = has_lease;
     memory.heartbeat = health::status_heartbeat(context, &node, memory.heartbeat);
     let alive_until =
         health::heartbeat_deadline(context, &node, memory.heartbeat).filter(|at| *at > context.steady_now);
