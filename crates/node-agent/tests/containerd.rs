@@ -5,7 +5,6 @@
 mod support;
 
 use k8s_openapi::api::core::v1::ExecAction;
-use kybern_node_settings::addons::ContainerdSettings;
 use kybern_node_agent::cgroup::CgroupDriver;
 use kybern_node_agent::pods::handlers::{self, HandlerError, HandlerTarget};
 use kybern_node_agent::runtime::Runtime;
@@ -17,6 +16,7 @@ use kybern_node_images::import::Importer;
 use kybern_node_images::registries::Registries;
 use kybern_node_runtime::cri::CriClient;
 use kybern_node_runtime::events::ContainerEvent;
+use kybern_node_settings::addons::ContainerdSettings;
 use kybern_wire::cri as pb;
 use std::sync::Arc;
 use std::time::Duration;
