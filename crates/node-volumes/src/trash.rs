@@ -76,11 +76,17 @@ impl StorageDir {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         match self.rename_into_trash(path, &name, state, now) {
             Err(error) if is_disk_full(&error) => {
-                let has_made_room = state != TrashState::Erasing && self.erase_trash(|_| true);
+                let has_made_room = state != TrashState::Erasing && self.erase_oldest();
                 if has_made_room { self.move_to_trash(path, state, now) } else { self.erase(path) }
             }
             result => result.map(drop),
         }
+    }
+
+    /// Erases the first item that can be erased, in the order of [`Self::trash`]. Returns false if there is none.
+    fn erase_oldest(&self) -> bool {
+        let Ok(_lock) = lock_dir(&self.root.join(TRASH)) else { return false };
+        self.trash().iter().any(|item| self.erase_and_log(item))
     }
 
     fn rename_into_trash(&self, path: &Path, name: &str, state: TrashState, time: Timestamp) -> Result<PathBuf> {
@@ -106,15 +112,18 @@ impl StorageDir {
         let Ok(_lock) = lock_dir(&self.root.join(TRASH)) else { return false };
         let mut has_erased = false;
         for item in self.trash().into_iter().filter(|item| item.state == TrashState::Erasing || is_due(item.time)) {
-            match self.erase_item(&item) {
-                Ok(()) => {
-                    tracing::info!(path = %item.path.display(), "erased a volume's files from the trash");
-                    has_erased = true;
-                }
-                Err(error) => tracing::warn!(volume = item.name, %error, "cannot erase a volume from the trash"),
-            }
+            has_erased |= self.erase_and_log(&item);
         }
         has_erased
+    }
+
+    fn erase_and_log(&self, item: &TrashItem) -> bool {
+        let result = self.erase_item(item);
+        match &result {
+            Ok(()) => tracing::info!(path = %item.path.display(), "erased a volume's files from the trash"),
+            Err(error) => tracing::warn!(volume = item.name, %error, "cannot erase a volume from the trash"),
+        }
+        result.is_ok()
     }
 
     fn erase_item(&self, item: &TrashItem) -> Result<()> {
@@ -153,4 +162,22 @@ impl StorageDir {
 
 fn is_disk_full(error: &Error) -> bool {
     matches!(error, Error::File { source, .. } if source.kind() == ErrorKind::StorageFull)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_is_made_one_item_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = StorageDir::new(dir.path().join("storage"), dir.path().join("pods"));
+        for name in ["old_deleted_1", "new_deleted_2"] {
+            std::fs::create_dir_all(storage.root.join(TRASH).join(name)).unwrap();
+        }
+        assert!(storage.erase_oldest());
+        assert_eq!(storage.trash().into_iter().map(|item| item.name).collect::<Vec<_>>(), ["new"]);
+        assert!(storage.erase_oldest());
+        assert!(!storage.erase_oldest());
+    }
 }

@@ -82,8 +82,15 @@ impl Catalog {
         Ok(fallback)
     }
 
-    /// Reads the lists of the volumes that were backed up together with these.
-    pub(crate) async fn companions(&self, lists: &[RepositoryInfo]) -> Result<Vec<RepositoryInfo>> {
+    /// Reads the lists of the volumes that were backed up together with these. A choice by `prefix` needs none.
+    pub(crate) async fn companions(
+        &self,
+        lists: &[RepositoryInfo],
+        prefix: Option<&str>,
+    ) -> Result<Vec<RepositoryInfo>> {
+        if prefix.is_some() {
+            return Ok(Vec::new());
+        }
         let ids: BTreeSet<_> = lists.iter().flat_map(|list| &list.backups).flat_map(|b| &b.companions).collect();
         let mut companions = Vec::new();
         for id in ids {
@@ -154,6 +161,19 @@ pub(crate) fn choose<'a>(
         [found] => Ok(Some(found)),
         _ => bail!("several backups begin with {prefix:?}"),
     }
+}
+
+/// Returns a note for the user if the lists have a newer backup than the one that was chosen by default.
+pub fn passed_over<'a>(lists: impl IntoIterator<Item = &'a RepositoryInfo>, chosen: &Backup) -> Option<String> {
+    let newer = lists.into_iter().flat_map(|list| &list.backups).filter(|backup| backup.time > chosen.time);
+    let best = newer.max_by_key(|backup| (backup.is_good(), backup.time))?;
+    let reason = if best.is_good() {
+        "another volume of its pod has no good backup of that moment"
+    } else {
+        "it is damaged, incomplete or inconsistent"
+    };
+    let time = kybern_api::meta::time::rfc3339(best.time);
+    Some(format!("the newer backup {:.8} of {time} was passed over, because {reason}", best.snapshot.id))
 }
 
 /// Names a backup for users, along with its flaws.

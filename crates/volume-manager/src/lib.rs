@@ -19,7 +19,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::Catalog;
+pub use catalog::{Catalog, passed_over};
 pub use cluster::Cluster;
 pub use leader::run;
 pub use metrics::VolumeMetrics;

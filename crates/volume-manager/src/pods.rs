@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(crate) struct Consumer {
     pub(crate) metadata: Arc<ObjectMeta>,
     pub(crate) tree: Value,
-    claims: BTreeSet<String>,
+    pub(crate) claims: BTreeSet<String>,
 }
 
 impl Consumer {

@@ -151,6 +151,14 @@ impl Restorer<'_> {
                 "the volume of the claim {name} has no backup; first create the claim, for example with \
                  `kybern volume undelete`, or pass --allow-empty"
             );
+            let own = repositories
+                .iter()
+                .filter(|info| info.id.claim == name && info.id.volume == text(claim, "spec.volumeName"));
+            if let ClaimSource::Backup(backup) = &source
+                && let Some(note) = kybern_volume_manager::passed_over(own, backup)
+            {
+                eprintln!("warning: {}/{name}: {note}", self.to);
+            }
             plan.push((claim, source));
         }
         Ok(plan)

@@ -5,7 +5,7 @@
 
 use super::Leader;
 use super::tasks::{Task, Tasks, volume_slot};
-use crate::catalog::{check_name, choose, describe};
+use crate::catalog::{check_name, choose, describe, passed_over};
 use crate::claims::{has_opted_out, is_ephemeral};
 use crate::jobs::{Meter, explain};
 use crate::repository::Access;
@@ -67,8 +67,8 @@ impl Filler<'_> {
         let pods = cluster.consumers(from_ref(volume));
         if let Source::LostNode(old) = &self.fill.source {
             // Once a restore is under way elsewhere, the pod's other volumes may already be there.
-            let may_return =
-                self.fill.node.as_ref().is_none_or(|node| node == old) || volume.status.fill_error.is_some();
+            let may_return = self.fill.node.as_ref().is_none_or(|node| node == old)
+                || (volume.status.fill_error.is_some() && !self.has_companion_elsewhere(old).await?);
             if !cluster.is_ready(old) && self.fill.node.as_ref() != Some(old) {
                 for pod in &pods {
                     if !old.is_empty() && pod.node() == old {
@@ -98,6 +98,24 @@ impl Filler<'_> {
             _ => self.restore(node, &claim).await,
         };
         self.finish(node, origin?).await
+    }
+
+    /// Returns true if another volume of this one's pods has left the node `old`.
+    async fn has_companion_elsewhere(&self, old: &str) -> Result<bool> {
+        let (cluster, volume) = (&self.leader.cluster, self.volume);
+        let all = cluster.volumes().await?;
+        let pods = cluster.consumers(from_ref(volume));
+        // The last backup names the companions even while no pod exists.
+        let is_companion = |other: &Volume| {
+            pods.iter().any(|pod| pod.claims.contains(&other.claim))
+                || volume.status.last_backup.as_ref().is_some_and(|last| last.companions.contains(&other.repository()))
+        };
+        let mut others = all.iter().filter(|other| other.namespace == volume.namespace && other.name != volume.name);
+        Ok(others.any(|other| {
+            is_companion(other)
+                && has_left(other, old)
+                && cluster.cached_claim(other).is_some_and(|claim| !is_ephemeral(&claim))
+        }))
     }
 
     async fn place(&self, node: Option<&str>) -> Result<Duration> {
@@ -186,7 +204,7 @@ impl Filler<'_> {
                 (Vec::from_iter(catalog.load(&volume.repository()).await?), None)
             }
         };
-        let Some((list, backup)) = choose(&lists, &catalog.companions(&lists).await?, prefix)? else {
+        let Some((list, backup)) = choose(&lists, &catalog.companions(&lists, prefix).await?, prefix)? else {
             ensure!(
                 may_be_empty,
                 "there is no backup; to start without data, annotate the claim with {IF_NO_BACKUP}=empty"
@@ -199,6 +217,35 @@ impl Filler<'_> {
         let work = Box::pin(cluster.run_with_repositories(node, &job, from_ref(&repository.storage), &meter));
         let result = self.leader.track(from_ref(volume), "restoring", &meter, work).await;
         result.inspect_err(|error| self.leader.note_damage(list.id.clone(), error))?;
+        if let Some(note) = passed_over(&lists, backup).filter(|_| prefix.is_none()) {
+            self.leader.record(volume, true, "OlderBackupRestored", format!("Restored {}; {note}", describe(backup)));
+        }
         Ok(Some(describe(backup)))
+    }
+}
+
+/// Returns true if a volume is, or is being filled, on another node than `old`. A failed recovery can still return.
+fn has_left(volume: &Volume, old: &str) -> bool {
+    let Some(fill) = &volume.fill else { return volume.data_node() != old };
+    let has_failed = volume.status.fill_error.is_some() && volume.status.progress.is_none();
+    let can_return = has_failed && matches!(&fill.source, Source::LostNode(node) if node == old);
+    !can_return && fill.node.as_deref().is_some_and(|node| node != old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_companion_has_left_unless_its_recovery_has_failed_too() {
+        let mut volume = Volume { node: "old".into(), ..Volume::default() };
+        assert!(!has_left(&volume, "old"));
+        assert!(has_left(&volume, "other"));
+        volume.refill_on(Some("new".into()));
+        assert!(has_left(&volume, "old"));
+        volume.status.fill_error = Some("no target".into());
+        assert!(!has_left(&volume, "old"));
+        volume.status.progress = Some(Default::default());
+        assert!(has_left(&volume, "old"));
     }
 }

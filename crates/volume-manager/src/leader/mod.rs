@@ -5,7 +5,7 @@ mod fill;
 mod moves;
 mod observe;
 mod tasks;
-mod upkeep;
+pub(crate) mod upkeep;
 
 use crate::cluster::{COMPONENT, Cluster};
 use crate::jobs::Meter;

@@ -4,6 +4,7 @@ use super::Leader;
 use super::backup::{is_protected, show_backups};
 use super::tasks::{Task, Tasks, repository_slot};
 use crate::catalog::Catalog;
+use crate::cluster::Cluster;
 use crate::repository::{Access, is_id};
 use anyhow::Result;
 use jiff::{SignedDuration, Timestamp};
@@ -73,7 +74,7 @@ async fn maintain(leader: &Leader, id: RepositoryId, keep: usize, is_damaged: bo
         }
         return Ok(Duration::ZERO);
     };
-    if remove_if_abandoned(leader, &catalog, &mut list).await? {
+    if remove_if_abandoned(cluster, &catalog, &mut list).await? {
         return Ok(Duration::ZERO);
     }
     let (is_daily, mut has_new_damage) = (is_check_due(&list, now), false);
@@ -101,8 +102,12 @@ async fn maintain(leader: &Leader, id: RepositoryId, keep: usize, is_damaged: bo
 }
 
 /// Notes when a repository has lost its volume and its claim, and removes it much later. Returns true if it is gone.
-async fn remove_if_abandoned(leader: &Leader, catalog: &Catalog, list: &mut RepositoryInfo) -> Result<bool> {
-    let (cluster, id) = (&leader.cluster, &list.id);
+pub(crate) async fn remove_if_abandoned(
+    cluster: &Cluster,
+    catalog: &Catalog,
+    list: &mut RepositoryInfo,
+) -> Result<bool> {
+    let id = &list.id;
     let (volumes, now) = (cluster.volumes().await?, cluster.clock.now());
     let claim = cluster.get::<PersistentVolumeClaim>(&id.namespace, &id.claim).await?;
     let is_needed = volumes.iter().any(|volume| volume.name == id.volume)

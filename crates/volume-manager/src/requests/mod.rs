@@ -7,9 +7,11 @@ use crate::claims::{has_opted_out, is_ephemeral, label};
 use crate::cluster::Cluster;
 use crate::jobs::{clean, explain};
 use anyhow::Result;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
 use kybern_api::error::{Reason, Status, group_resource};
+use kybern_api::tree::text;
 use kybern_apiserver::own_routes::ADMIN_GROUP;
 use kybern_backup::target::Target;
 use kybern_volume_api::request::{Claims, Request, Response};
@@ -95,7 +97,7 @@ async fn carry_out(cluster: &Cluster, saver: &dyn SnapshotSaver, request: Reques
             volumes.retain(|volume| claims.contains(&volume.namespace, &volume.claim));
             // A released volume may be from an earlier namespace, and must not be taken for that of a named claim.
             volumes.retain(|volume| (is_admin && claims.names.is_empty()) || cluster.cached_claim(volume).is_some());
-            Ok(Response { volumes, ..Response::default() })
+            Ok(Response { volumes, warnings: unprotected(cluster, &claims), ..Response::default() })
         }
         Request::Backups(claims) => {
             let name = if let [name] = &claims.names[..] { name.as_str() } else { "" };
@@ -133,6 +135,7 @@ async fn select(cluster: &Cluster, claims: &Claims) -> Result<Vec<Volume>> {
 async fn back_up(cluster: &Cluster, claims: &Claims) -> Result<Response> {
     cluster.target()?;
     let (id, mut response) = (SystemIdGenerator.uid(), Response::default());
+    response.warnings.extend(unprotected(cluster, claims));
     for volume in select(cluster, claims).await? {
         let claim = cluster.cached_claim(&volume).unwrap_or_default();
         let obstacle = if volume.fill.is_some() {
@@ -149,6 +152,23 @@ async fn back_up(cluster: &Cluster, claims: &Claims) -> Result<Response> {
         response.warnings.push(format!("{} is not backed up: {obstacle}", label(&volume)));
     }
     Ok(response)
+}
+
+/// Returns a warning for each selected claim whose volume has another provisioner, if there is a backup target.
+fn unprotected(cluster: &Cluster, claims: &Claims) -> Vec<String> {
+    if cluster.backups.is_none() {
+        return Vec::new();
+    }
+    let objects = cluster.api.lister().list("", "persistentvolumes", None);
+    let warnings = objects.iter().filter_map(|object| {
+        let volume = object.tree().ok().filter(|volume| Volume::from_object(volume).is_none())?;
+        let (namespace, name) = (text(&volume, "spec.claimRef.namespace"), text(&volume, "spec.claimRef.name"));
+        let claim = cluster.cached::<PersistentVolumeClaim>(namespace, name)?;
+        let is_bound = text(&claim, "spec.volumeName") == text(&volume, "metadata.name");
+        (is_bound && claims.contains(namespace, name))
+            .then(|| format!("{namespace}/{name} is not backed up: its volume was imported or has another provisioner"))
+    });
+    warnings.collect()
 }
 
 fn not_found(message: String) -> anyhow::Error {

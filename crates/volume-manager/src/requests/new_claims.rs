@@ -1,7 +1,7 @@
 //! The requests that create a claim with data: from a backup, or from a node's trash.
 
 use super::{check_destination, not_found};
-use crate::catalog::{check_name, choose, describe};
+use crate::catalog::{check_name, choose, describe, passed_over};
 use crate::claims::{Record, manifest};
 use crate::cluster::Cluster;
 use crate::jobs::explain;
@@ -28,7 +28,8 @@ pub(super) async fn restore(cluster: &Cluster, request: Restore) -> Result<Respo
     check_name(&namespace).and(check_name(&claim))?;
     let catalog = cluster.catalog().await?;
     let lists = catalog.repositories(&namespace, &claim).await?;
-    let chosen = choose(&lists, &catalog.companions(&lists).await?, request.backup.as_deref())?;
+    let prefix = request.backup.as_deref();
+    let chosen = choose(&lists, &catalog.companions(&lists, prefix).await?, prefix)?;
     let (list, backup) = chosen.ok_or_else(|| not_found(format!("the claim {namespace}/{claim} has no backup")))?;
     if let Some(node) = &node {
         check_destination(cluster, node).await?;
@@ -42,18 +43,18 @@ pub(super) async fn restore(cluster: &Cluster, request: Restore) -> Result<Respo
     let fill = Fill { source: Source::Backup { repository: list.id.clone(), id: backup.snapshot.id.clone() }, node };
     let mut volume = create(cluster, &new, request.manifest.as_ref().unwrap_or(&list.manifest), fill).await?;
     volume.status.last_backup = Some(backup.clone());
-    let is_surprising = request.backup.is_none() || !backup.is_good();
-    let warnings = Vec::from_iter(caveat(list, backup).filter(|_| is_surprising));
+    let note = passed_over(&lists, backup).filter(|_| prefix.is_none());
+    let warnings = Vec::from_iter(caveat(list, backup, note));
     Ok(Response { volumes: vec![volume], warnings, ..Response::default() })
 }
 
-/// Returns a warning if a chosen backup has a flaw, or if a newer one was passed over.
-pub(super) fn caveat(list: &RepositoryInfo, backup: &Backup) -> Option<String> {
+/// Returns a warning if a chosen backup has a flaw, or if there is a `note` about a newer one.
+pub(super) fn caveat(list: &RepositoryInfo, backup: &Backup, note: Option<String>) -> Option<String> {
     let text = format!("{}/{} gets the {}", list.id.namespace, list.id.claim, describe(backup));
-    if !backup.is_good() {
-        return Some(text);
+    match note {
+        Some(note) => Some(format!("{text}; {note}")),
+        None => (!backup.is_good()).then_some(text),
     }
-    (list.backups.first() != Some(backup)).then(|| format!("{text}; the newer ones are incomplete or inconsistent"))
 }
 
 pub(super) async fn list_deleted(cluster: &Cluster, claims: &Claims) -> Result<Response> {

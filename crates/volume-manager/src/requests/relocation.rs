@@ -2,7 +2,7 @@
 
 use super::new_claims::caveat;
 use super::{check_destination, select};
-use crate::catalog::choose;
+use crate::catalog::{choose, passed_over};
 use crate::claims::{is_ephemeral, label};
 use crate::cluster::Cluster;
 use anyhow::{Result, ensure};
@@ -101,14 +101,14 @@ pub(super) async fn recover(cluster: &Cluster, node: &str, to: Option<String>, i
     let (catalog, mut response) = (cluster.catalog().await?, Response::default());
     for mut volume in volumes {
         let lists = Vec::from_iter(catalog.load(&volume.repository()).await?);
-        let chosen = choose(&lists, &catalog.companions(&lists).await?, None).unwrap_or_default();
+        let chosen = choose(&lists, &catalog.companions(&lists, None).await?, None).unwrap_or_default();
         let has_other_source = volume.fill.as_ref().is_some_and(|fill| fill.source != Source::Trash);
         if chosen.is_none() && volume.is_used && !has_other_source {
             let remedy = "delete the claim to start without data";
             response.warnings.push(format!("{} has no usable backup; {remedy}", label(&volume)));
             continue;
         }
-        response.warnings.extend(chosen.and_then(|(list, backup)| caveat(list, backup)));
+        response.warnings.extend(chosen.and_then(|(list, backup)| caveat(list, backup, passed_over(&lists, backup))));
         let change = |volume: &mut Volume| {
             if is_on_node(volume) {
                 volume.refill_on(to.clone());

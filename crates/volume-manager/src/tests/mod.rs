@@ -3,6 +3,7 @@
 mod lab;
 
 use crate::keys::Keys;
+use crate::leader::upkeep::remove_if_abandoned;
 use crate::repository::Access;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::attributes::{Attributes, UserInfo};
@@ -215,4 +216,54 @@ fn the_volumes_of_a_pod_return_to_the_same_moment() {
     let companion = |backups| [RepositoryInfo { id: repository(), backups, ..RepositoryInfo::default() }];
     assert_eq!(own.newest_usable(&companion(own.backups.clone())), Some(&newer));
     assert_eq!(own.newest_usable(&companion(vec![older.clone()])), Some(&older));
+}
+
+#[tokio::test]
+async fn a_passed_over_backup_is_named_and_an_id_needs_no_companions() {
+    let lab = Lab::new(Builder::default()).await;
+    // An invalid name makes the companion's list unreadable.
+    let newer =
+        Backup { time: lab.cluster.clock.now(), companions: vec![RepositoryId::default()], ..Backup::default() };
+    let lists = [RepositoryInfo { backups: vec![newer.clone(), Backup::default()], ..RepositoryInfo::default() }];
+    assert_eq!(crate::passed_over(&lists, &newer), None);
+    assert!(crate::passed_over(&lists, &Backup::default()).unwrap().contains("another volume of its pod"));
+    let catalog = lab.cluster.catalog().await.unwrap();
+    assert!(catalog.companions(&lists, None).await.is_err());
+    assert!(catalog.companions(&lists, Some("4f")).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn volumes_of_other_provisioners_are_named() {
+    let lab = Lab::new(Builder::default()).await;
+    lab.add("shop", "db", on_first_node()).await;
+    let path = "/api/v1/persistentvolumes/db";
+    let mut object = lab.server.call("GET", path, &Value::Null).await.json();
+    object["metadata"]["annotations"] = json!({"pv.kubernetes.io/provisioned-by": "rancher.io/local-path"});
+    assert_eq!(lab.server.call("PUT", path, &object).await.code, 200);
+    for request in [json!({"list": {}}), json!({"backUp": {}})] {
+        kybern_testkit::wait_until("a warning", async || {
+            let text = lab.ask("admin", request.clone()).await.unwrap().warnings.concat();
+            if text.starts_with("shop/db is not backed up") { Ok(()) } else { Err(json!(text)) }
+        })
+        .await;
+    }
+    assert!(lab.ask("admin", json!({"list": {"namespace": "default"}})).await.unwrap().warnings.is_empty());
+}
+
+#[tokio::test]
+async fn the_backups_of_a_deleted_volume_stay_for_30_days() {
+    let lab = Lab::new(Builder::default()).await;
+    let catalog = lab.cluster.catalog().await.unwrap();
+    let mut list = RepositoryInfo { id: repository(), ..RepositoryInfo::default() };
+    catalog.save(&list).await.unwrap();
+    let storage = catalog.open(&repository(), Access::Append).unwrap().storage;
+    storage.write("config", "a".into()).await.unwrap();
+    // Two checks must see that the time is over.
+    for (hours, is_removed) in [(0, false), (30 * 24 - 1, false), (0, false), (1, false), (0, true)] {
+        lab.server.clock.advance(Duration::from_secs(hours * 3_600));
+        assert_eq!(remove_if_abandoned(&lab.cluster, &catalog, &mut list).await.unwrap(), is_removed);
+        assert_eq!(catalog.load(&repository()).await.unwrap().is_none(), is_removed);
+        assert_eq!(storage.read("config", None).await.is_err(), is_removed);
+        list.checked = Some(lab.cluster.clock.now());
+    }
 }

@@ -45,12 +45,16 @@ pub fn run(command: VolumeCommand) -> Result<()> {
 
 /// Sends a request, and prints the warnings in its response.
 pub(super) async fn send(api: &HttpTransport, request: Request) -> Result<Response> {
-    let body = api.post_raw(request::PATH, kybern_json::to_vec(&request)?.into()).await?;
-    let response: Response = kybern_json::from_slice(&body).context("cannot read the server's response")?;
+    let response = send_quietly(api, request).await?;
     for warning in &response.warnings {
         eprintln!("warning: {warning}");
     }
     Ok(response)
+}
+
+async fn send_quietly(api: &HttpTransport, request: Request) -> Result<Response> {
+    let body = api.post_raw(request::PATH, kybern_json::to_vec(&request)?.into()).await?;
+    kybern_json::from_slice(&body).context("cannot read the server's response")
 }
 
 /// Returns the namespace that kubectl would use.

@@ -1,6 +1,6 @@
 //! Follows operations on volumes. Progress goes to standard error, and results go to standard output.
 
-use super::{send, tables};
+use super::{send_quietly, tables};
 use anyhow::{Result, ensure};
 use kybern_client::http::HttpTransport;
 use kybern_health::format_bytes;
@@ -84,7 +84,7 @@ async fn poll(api: &HttpTransport, claims: &Claims) -> Result<Vec<Volume>> {
     let started = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
-        match send(api, Request::List(claims.clone())).await {
+        match send_quietly(api, Request::List(claims.clone())).await {
             Ok(response) => return Ok(response.volumes),
             Err(_) if started.elapsed() < OUTAGE_TIMEOUT => {}
             Err(error) => return Err(error.context("cannot follow the operation, which goes on in the cluster")),
