@@ -75,14 +75,18 @@ damage_block() {
   local file pack
   file=$(volume_field db data-db-0 path)/constant
   head -c 4096 /dev/urandom >"$file"
+  restic db data-db-0 list index >"$scratch/old-indexes"
   back_up
-  restic db data-db-0 list index | while read -r index; do restic db data-db-0 cat index "$index"; done |
+  restic db data-db-0 list index | grep -vFf "$scratch/old-indexes" |
+    while read -r index; do restic db data-db-0 cat index "$index"; done |
     jq -r --arg id "$(sha256sum <"$file" | cut -c -64)" \
       '.packs[] | .id as $pack | .blobs[] | select(.id == $id) | "\($pack) \(.offset)"' >"$scratch/block"
   read -r pack offset <"$scratch/block"
   dd if=/dev/zero of="$(find "$target" -name "$pack")" bs=1 seek=$((offset + 100)) count=16 conv=notrunc status=none
-  fails restore
-  [ "$(count_writes "copy-$copies")" = 0 ] || die "a pod has started on a damaged backup"
+  # The damage triggers a new backup, which stores the block again, and may so let this restore finish.
+  if restore || [ "$(count_writes "copy-$copies")" != 0 ]; then
+    cmp "$file" "$(volume_field "copy-$copies" data-db-0 path)/constant" || die "a damaged file was restored"
+  fi
   delete_copy
   eventually prints BackupDamaged kubectl get events -n db
   kubectl delete --raw /api/v1/namespaces/db/events >/dev/null
