@@ -164,8 +164,8 @@ fn find_stage(stages: &BTreeMap<i32, SignedDuration>, pod: &Pod) -> Option<i32> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pods::spec::SYSTEM_CRITICAL_PRIORITY;
     use crate::config::Paths;
+    use crate::pods::spec::SYSTEM_CRITICAL_PRIORITY;
     use jiff::Timestamp;
     use kybern_api::environment::FixedClock;
     use kybern_api::static_pods::MIRROR_ANNOTATION;

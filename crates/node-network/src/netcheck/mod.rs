@@ -9,7 +9,7 @@ use crate::cni::{self, Backend, ipam};
 use crate::firewall::{RequiredTraffic, api_port};
 use crate::net::link::Links;
 use crate::net::netns;
-use crate::{wireguard};
+use crate::wireguard;
 use check::{NetworkCheck, Responder};
 use futures::{StreamExt, stream};
 use kybern_api::error::Status;
