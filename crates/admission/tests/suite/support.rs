@@ -187,10 +187,13 @@ impl TestRequest<'_> {
             warn: &warn,
             now,
         };
+        // Custom resources are not in the table of kinds.
+        let mut custom = kybern_api::kinds::find("", "configmaps").expect("a kind").clone();
+        (custom.group, custom.plural) = (self.group.into(), self.resource.into());
         let request = Request {
             user: &user,
             operation: self.operation,
-            def: kybern_api::kinds::find(self.group, self.resource).expect("a kind"),
+            def: kybern_api::kinds::find(self.group, self.resource).unwrap_or(&custom),
             subresource: self.subresource,
             namespace: self.namespace,
             name: self.name,
