@@ -34,8 +34,8 @@ fn history_shows_changed_fields_managers_and_users() {
         format!("metadata: {{ownerReferences: [{{apiVersion: v1, kind: ConfigMap, name: owner, uid: {uid}}}]}}");
     ns.run(&["patch", "configmap", "settings", "--patch", &owner]);
     let owned = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
-    assert!(!history(&["--revision", &owned]).contains(&uid));
-    assert!(history(&["--revision", &owned, "--exact"]).contains(&uid));
+    assert!(!history(&["--revision", &owned]).contains("name: owner"));
+    assert!(history(&["--revision", &owned, "--exact"]).contains("name: owner"));
 
     // Each request is in the audit log of the server that handled it.
     let log = |server: &str| format!("/var/lib/kybern/dev/{cluster}/{server}/server/audit/audit.log");
