@@ -4,7 +4,7 @@
 #   tests/acme/dns.sh [KYBERN [CLUSTER]]       by default the binary that deploy/setup.sh builds
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-name=${2:-acme-dns}
+name=${2:-acmedns}
 # shellcheck source=tests/acme/common.sh
 . "$here/common.sh"
 provide_package bind9 named -v
