@@ -121,7 +121,7 @@ impl ObjectWriter<'_> {
         Ok(())
     }
 
-    /// Does the same for the built-in kinds that have several API versions: autoscalers and events.
+    /// Removes changed fields from the managers that use another API version of an autoscaler or an event.
     fn update_built_in_managers(&self, obj: &mut Value, old: &Value) -> Result<(), Status> {
         let (def, served) = (self.resource.def(), self.resource.served());
         if def.is_custom() || (def.served.len() == 1 && def.plural != "events") {

@@ -161,7 +161,7 @@ impl Leader {
         *self.pending_upkeep.lock().entry(id).or_default() |= is_damaged;
     }
 
-    /// Has a repository checked in full if a job has failed on damaged data.
+    /// Requests a full check of a repository if a job has failed on damaged data.
     fn note_damage(&self, id: RepositoryId, error: &anyhow::Error) {
         if error.downcast_ref::<Failure>().is_some_and(|failure| failure.is_damaged) {
             self.request_upkeep(id, true);
