@@ -156,8 +156,9 @@ impl<'a> Runner<'a> {
             Ok(changes) => return (scenario, "same", Some(changes)),
             Err(error) => error,
         };
-        // Controllers race with each other, so a generated scenario can have several correct results.
-        let is_same_now = scenario.is_generated && self.run(scenario).await.is_ok();
+        // Controllers race with each other, so a generated scenario can have several correct results. A replay cannot
+        // tell when a busy cluster has processed a step that changes nothing visible.
+        let is_same_now = (scenario.is_generated || self.is_replay()) && self.run(scenario).await.is_ok();
         let label = if is_same_now { "same on the second run" } else { "different" };
         report(label, error);
         (scenario, label, None)

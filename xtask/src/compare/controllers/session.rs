@@ -36,11 +36,12 @@ impl<'a> Session<'a> {
         for (kind, name) in std::iter::once(("Namespace", "$id".to_owned())).chain(names) {
             self.create(kind, &name, &Value::Null).await?.into_result().map_err(anyhow::Error::msg)?;
         }
+        // A later change would count as an effect of the first step.
+        let is_set_up = |spec: &Value| items(&spec["taints"]).is_empty() && spec["podCIDR"].is_string();
         let is_ready = || {
             let observation = self.observation.borrow();
             ["Namespace", "ServiceAccount", "ConfigMap"].iter().all(|kind| observation.of_kind(kind).next().is_some())
-                && observation.of_kind("Node").filter(|n| items(&n.object["spec"]["taints"]).is_empty()).count()
-                    == nodes
+                && observation.of_kind("Node").filter(|node| is_set_up(&node.object["spec"])).count() == nodes
         };
         ensure!(wait_until(is_ready).await, "the namespace or a node is not ready");
         Ok(())
