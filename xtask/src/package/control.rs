@@ -34,6 +34,7 @@ fn control_text(program: &Program, data: &FileTree) -> String {
          Maintainer: Kybern project\n\
          Installed-Size: {}\n\
          Depends: {}, {DEPENDS}\n\
+         Recommends: e2fsprogs\n\
          Suggests: kubernetes-client, nfs-common\n\
          Section: admin\n\
          Priority: optional\n\
