@@ -85,6 +85,11 @@ enum Task {
         /// Path of Traefik for `network` and `gateway`
         #[arg(long, value_name = "PATH")]
         traefik: Option<PathBuf>,
+        /// Number of Kybern servers for `versus`
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+        servers: u8,
+        #[command(flatten)]
+        churn: bench::ChurnOptions,
     },
     /// Run the API cases and generated sequences of writes against a real kube-apiserver, and list the differences
     Compare(compare::CompareArgs),
@@ -143,9 +148,10 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::LargeRequests, .. } => bench::large_requests(),
         Task::Bench { case: bench::Case::Extend, seconds, .. } => bench::extend(seconds),
         Task::Bench { case: bench::Case::Scale, nodes, pods, .. } => bench::scale(nodes, pods),
+        Task::Bench { case: bench::Case::Churn, churn, .. } => bench::churn(churn),
         Task::Bench { case: bench::Case::Store, seconds, .. } => bench::store(seconds),
-        Task::Bench { case: bench::Case::Versus, kube_apiserver, etcd, seconds, .. } => {
-            bench::versus(kube_apiserver, etcd, seconds)
+        Task::Bench { case: bench::Case::Versus, kube_apiserver, etcd, servers, seconds, .. } => {
+            bench::versus(kube_apiserver, etcd, servers, seconds)
         }
         Task::Bench { case: bench::Case::ControlPlane, kube_apiserver, etcd, nodes, .. } => {
             bench::control_plane(kube_apiserver, etcd, nodes)

@@ -1,6 +1,7 @@
 //! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and, in the same run, the machine's raw speed.
 //! There are no assertions: compare each result with the target or baseline that is printed next to it.
 
+mod churn;
 pub(crate) mod client;
 pub(crate) mod cluster;
 mod control_plane;
@@ -32,6 +33,7 @@ pub(crate) mod workload;
 
 use crate::csi_driver;
 use anyhow::{Context, Result};
+pub(crate) use churn::ChurnOptions;
 use client::ApiClient;
 use cluster::Cluster;
 pub(crate) use cluster::set_program;
@@ -74,6 +76,8 @@ pub enum Case {
     Node,
     /// Many nodes and pods, simulated
     Scale,
+    /// Disk writes, audit logs and memory after many namespaces were created and deleted
+    Churn,
     /// The cost of authentication and authorisation
     Identity,
     /// Services, DNS, Ingress and pod traffic, compared with plain network links and direct requests to the backend
@@ -228,6 +232,14 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     Ok(())
 }
 
+/// Measures what three servers write and keep when many namespaces come and go.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn churn(options: ChurnOptions) -> Result<()> {
+    runtime()?.block_on(churn::run(options))
+}
+
 /// Measures three servers with simulated nodes under more load than they can handle.
 ///
 /// # Errors
@@ -274,14 +286,14 @@ pub fn store(seconds: u64) -> Result<()> {
     runtime()?.block_on(store::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Compares three servers with kube-apiserver, alternating between them. `seconds` is the duration of each load test,
+/// Compares Kybern with kube-apiserver, alternating between them. `seconds` is the duration of each load test,
 /// which is split into five runs.
 ///
 /// # Errors
 /// Fails if one of the programs cannot be started, or a request is rejected.
-pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u64) -> Result<()> {
+pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, servers: u8, seconds: u64) -> Result<()> {
     let (kube_apiserver, etcd) = peer_programs(kube_apiserver, etcd)?;
-    runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
+    runtime()?.block_on(versus::run(&kube_apiserver, &etcd, servers.into(), Duration::from_secs(seconds)))
 }
 
 /// Compares three servers with the control plane of Kubernetes, on simulated nodes with 30 pods each.

@@ -6,6 +6,8 @@ use super::{median, print_row};
 use anyhow::{Context, Result};
 use nix::time::ClockId;
 use nix::unistd::Pid;
+use std::collections::HashMap;
+use std::path::Path;
 use std::time::Duration;
 
 /// The period in which an idle cluster is measured.
@@ -38,13 +40,29 @@ pub(super) fn workers(pid: u32) -> Vec<u32> {
     if command.split('\0').nth(1) != Some("agent") && !command.starts_with("nginx") {
         return Vec::new();
     }
-    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let is_child = |other: &u32| stat_fields(*other).get(1) == Some(&f64::from(pid));
     let is_worker = |child: &u32| {
         let command = std::fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
         command.starts_with(b"kybern\0node-daemon\0") || command.starts_with(b"nginx: worker")
     };
-    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).filter(is_worker).collect()
+    all_pids().filter(is_child).filter(is_worker).collect()
+}
+
+fn all_pids() -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Returns containerd and its shims on a host. Their arguments name files in the host's directories.
+fn runtime_pids(host: &str) -> Vec<u32> {
+    let directories = [Cluster::run_dir(host), Cluster::data_dir(host)];
+    let is_runtime = |pid: &u32| {
+        let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut words = command.split('\0').map(Path::new);
+        words.next().and_then(Path::file_name).is_some_and(|name| name.to_string_lossy().starts_with("containerd"))
+            && words.any(|word| directories.iter().any(|directory| word.starts_with(directory)))
+    };
+    all_pids().filter(is_runtime).collect()
 }
 
 /// Returns the anonymous memory of a process's workers. They share their code with it.
@@ -130,7 +148,7 @@ pub(crate) fn servers_rss_mb(cluster: &Cluster) -> Result<f64> {
 }
 
 fn sum_over_servers(cluster: &Cluster, measure: fn(u32) -> f64) -> Result<f64> {
-    Ok(cluster.server_pids()?.into_iter().map(measure).sum())
+    Ok(sum(&cluster.server_pids()?, measure))
 }
 
 /// Prints the resident memory of each process.
@@ -157,7 +175,53 @@ pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
 
 /// Prints the memory, CPU usage and disk writes of every server and node while the cluster is idle.
 pub(crate) fn print_idle_usage(cluster: &Cluster, period: IdlePeriod) -> Result<()> {
-    print_idle_usage_of(cluster, period, |_| Some(""))
+    std::thread::sleep(period.delay);
+    let nodes: Vec<WholeNode> = cluster.processes()?.into_iter().filter_map(WholeNode::find).collect();
+    print_idle_usage_of(cluster, IdlePeriod { delay: Duration::ZERO, ..period }, |_| Some(""))?;
+    nodes.iter().try_for_each(|node| node.print_usage(period.length))
+}
+
+/// An agent with containerd and its shims, but without the processes in pods.
+struct WholeNode {
+    host: String,
+    pids: Vec<u32>,
+    shims: usize,
+    cpu_before: f64,
+    written_before: f64,
+}
+
+impl WholeNode {
+    /// Starts to measure a host. Returns `None` if it runs no containerd.
+    fn find((host, agent): (String, u32)) -> Option<Self> {
+        let mut pids = runtime_pids(&host);
+        let shims = pids.len().checked_sub(1)?;
+        pids.push(agent);
+        Some(Self { host, shims, cpu_before: sum(&pids, cpu_seconds), written_before: sum(&pids, written_kb), pids })
+    }
+
+    fn print_usage(&self, elapsed: Duration) -> Result<()> {
+        let (pids, seconds) = (&self.pids, elapsed.as_secs_f64());
+        let cpu_percent = (sum(pids, cpu_seconds) - self.cpu_before) / seconds * 100.0;
+        let mb_per_day = (sum(pids, written_kb) - self.written_before) / 1000.0 / seconds * SECONDS_PER_DAY;
+        let anonymous_mb = pids.iter().copied().map(anonymous_bytes).sum::<Result<f64>>()? / f64::from(1 << 20);
+        // Processes of the same program share its pages. PSS would also divide them among the cluster's other hosts.
+        let mut code_mb: HashMap<_, f64> = HashMap::new();
+        for pid in pids {
+            let size = code_mb.entry(std::fs::read_link(format!("/proc/{pid}/exe"))?).or_default();
+            *size = size.max(status_kb(*pid, "RssFile:").unwrap_or(0.0) / 1024.0);
+        }
+        let resident_mb = anonymous_mb + code_mb.values().sum::<f64>();
+        print_row(
+            &format!("idle {} with containerd and {} shims", self.host, self.shims),
+            format!("{resident_mb:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day"),
+            &format!("   memory at the end, {anonymous_mb:.1} MB anonymous"),
+        );
+        Ok(())
+    }
+}
+
+fn sum(pids: &[u32], measure: fn(u32) -> f64) -> f64 {
+    pids.iter().copied().map(measure).sum()
 }
 
 /// Prints the median memory, CPU usage and disk writes of some idle servers and nodes. `target` maps a host's name to

@@ -1,4 +1,4 @@
-//! Compares three Kybern servers with one kube-apiserver and one etcd member. Both systems get the same requests
+//! Compares a Kybern cluster with one kube-apiserver and one etcd member. Both systems get the same requests
 //! alternately, and each rate is the median of [`RUNS`] runs.
 
 use super::client::ApiClient;
@@ -31,9 +31,9 @@ struct System<'a> {
 }
 
 /// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
-pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
+pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, servers: usize, duration: Duration) -> Result<()> {
     let (kybern_cgroup, kubernetes_cgroup) = (MemoryCgroup::create("kybern")?, MemoryCgroup::create("kubernetes")?);
-    let cluster = kybern_cgroup.start_inside(async { Cluster::create(3, 0) }).await?;
+    let cluster = kybern_cgroup.start_inside(async { Cluster::create(servers, 0) }).await?;
     let start_time = Instant::now();
     // The data is on the same disk as that of the dev cluster.
     let kubernetes = LocalServer::kubernetes(kube_apiserver, etcd, Path::new("/var/lib/kybern"), &[]);
