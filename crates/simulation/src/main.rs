@@ -29,6 +29,9 @@ use clap::Parser;
 use std::num::{NonZeroU64, NonZeroUsize};
 use tracing_subscriber::filter::Targets;
 
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Simulate a cluster with random workloads and faults, and check its promises
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask simulate")]
