@@ -74,6 +74,13 @@ impl Object {
     pub(crate) fn is_active(&self) -> bool {
         !self.is_deleted() && !self.is_terminal()
     }
+    /// Returns true for a Job that is complete or has failed.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.has_condition("Complete") || self.has_condition("Failed")
+    }
+    pub(crate) fn has_taint(&self, key: &str) -> bool {
+        self.list("spec.taints").iter().any(|taint| taint["key"] == key)
+    }
     /// Returns the name of a pod's node.
     pub(crate) fn node(&self) -> &str {
         self.text("spec.nodeName")

@@ -39,7 +39,7 @@ struct Scenario {
 
 impl Scenario {
     async fn run_phases(&self) -> Result<(), Violation> {
-        let duration = Duration::from_secs(*self.world.random().choose(&[45, 90, 120]));
+        let duration = Duration::from_secs(*self.world.random().choose(&[60, 100, 140]));
         let (users, end) = (Users::new(&self.world, &self.objects), Instant::now() + duration);
         crate::nodes::start(&self.world, end);
         users.prepare().await.map_err(Violation::new)?;

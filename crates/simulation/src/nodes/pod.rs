@@ -127,8 +127,8 @@ impl SimulatedPod {
                 self.next_event = match image.as_str() {
                     BROKEN_IMAGE => None,
                     TASK_IMAGE => Some((machine.within(8), ContainerEvent::Exit(machine.random.one_in(5).into()))),
-                    _ if machine.random.one_in(2) => Some((Instant::now(), ContainerEvent::Ready)),
-                    _ => Some((machine.within(5), ContainerEvent::Ready)),
+                    _ if machine.random.one_in(3) => Some((Instant::now(), ContainerEvent::Ready)),
+                    _ => Some((machine.within(8), ContainerEvent::Ready)),
                 };
                 self.flags.started.insert(id.clone());
                 let container = ObservedContainer {
@@ -160,12 +160,12 @@ impl SimulatedPod {
             ContainerEvent::Ready => {
                 self.flags.ready.clone_from(&self.flags.started);
                 let event = if machine.random.one_in(4) { ContainerEvent::Exit(1) } else { ContainerEvent::Unready };
-                let at = machine.within(150);
+                let at = machine.within(100);
                 self.next_event = (machine.has_flaky_pods && at < machine.calm_at).then_some((at, event));
             }
             ContainerEvent::Unready => {
                 self.flags.ready.clear();
-                self.next_event = Some((machine.within(90).min(machine.calm_at), ContainerEvent::Ready));
+                self.next_event = Some((machine.within(40).min(machine.calm_at), ContainerEvent::Ready));
             }
             ContainerEvent::Exit(code) => self.exit(code, now),
         }

@@ -3,7 +3,6 @@
 
 use super::Violation;
 use super::allocation::{fits, pods_on};
-use super::jobs::is_finished;
 use crate::kinds::{CLAIM, NAMESPACE, NODE, POD, REPLICA_SET, SLICE, VOLUME};
 use crate::nodes::{BROKEN_IMAGE, NODE_COUNT};
 use crate::objects::{Object, Objects};
@@ -96,7 +95,7 @@ fn is_deletion_blocked(objects: &Objects, object: &Object) -> bool {
 }
 
 fn is_in_maintenance(node: &Object) -> bool {
-    node.list("spec.taints").iter().any(|taint| taint["key"] == MAINTENANCE_TAINT)
+    node.has_taint(MAINTENANCE_TAINT)
 }
 
 fn check_node(node: &Object) -> Outcome {
@@ -190,7 +189,7 @@ fn check_daemon_set(objects: &Objects, set: &Object) -> Outcome {
 }
 
 fn check_job(objects: &Objects, job: &Object) -> Outcome {
-    if is_finished(job) {
+    if job.is_finished() {
         return require(job.tree["spec"]["ttlSecondsAfterFinished"].is_null(), "has not expired");
     }
     let is_blocked = objects.dependents(POD, job).any(|pod| !pod.is_terminal() && pod.node().is_empty());

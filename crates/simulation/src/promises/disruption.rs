@@ -36,7 +36,7 @@ pub(super) fn budgets_hold(change: &Change<'_>) -> Option<Violation> {
     let pods = change.possibly_ready_pods(|other| other.label("app") == budget.name);
     let left =
         pods.iter().filter(|other| !(change.is_calm() && is_disrupted_by(other, EVICTED) && is_charged(other))).count();
-    let desired = change.recent(budget).iter().map(|version| version.count("status.desiredHealthy")).min()?;
+    let desired = change.recent_counts(budget, "status.desiredHealthy").min()?;
     (left < desired.max(budget.count("spec.minAvailable"))).then(|| {
         Violation::of(budget, format!("has allowed an eviction that leaves {left} pods")).with(pods).with([pod])
     })

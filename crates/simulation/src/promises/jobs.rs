@@ -11,10 +11,6 @@ fn is_indexed(job: &Object) -> bool {
     job.text("spec.completionMode") == "Indexed"
 }
 
-pub(super) fn is_finished(job: &Object) -> bool {
-    job.has_condition("Complete") || job.has_condition("Failed")
-}
-
 /// Returns the UIDs of all pods that a Job has ever recorded as `succeeded` or as `failed`.
 fn recorded_pods<'a>(objects: &'a Objects, job: &Object, result: &str) -> BTreeSet<&'a str> {
     let path = format!("status.uncountedTerminatedPods.{result}");
@@ -41,7 +37,7 @@ pub(super) fn no_pod_counts_twice(change: &Change<'_>) -> Option<Violation> {
 pub(super) fn no_success_is_lost(change: &Change<'_>) -> Option<Violation> {
     let pod =
         change.old.filter(|pod| pod.has_finalizer(TRACKING_FINALIZER) && pod.text("status.phase") == "Succeeded")?;
-    let job = change.owner(JOB).filter(|job| !is_indexed(job) && !is_finished(job))?;
+    let job = change.owner(JOB).filter(|job| !is_indexed(job) && !job.is_finished())?;
     let is_recorded = |result: &str| recorded_pods(change.objects, job, result).contains(pod.uid.as_str());
     let is_released = change.new.is_removed || !change.new.has_finalizer(TRACKING_FINALIZER);
     (is_released && !is_recorded("succeeded") && !is_recorded("failed"))

@@ -38,6 +38,7 @@ const PROMISES: &[Promise] = &[
     allocation::quotas_hold,
     rollouts::deployments_limit_their_surge,
     rollouts::deployments_stay_available,
+    rollouts::replica_sets_keep_ready_pods,
     rollouts::stateful_sets_start_in_order,
     rollouts::stateful_sets_stay_available,
     rollouts::daemon_sets_limit_their_surge,
@@ -134,6 +135,10 @@ impl<'a> Change<'a> {
     /// Returns the versions of an object that a cache may show.
     fn recent(&self, object: &Object) -> &'a Versions {
         since(self.objects.versions_of(object), self.horizon)
+    }
+    /// Returns the numbers that a cache may show at a path of an object.
+    fn recent_counts(&self, object: &Object, path: &'static str) -> impl Iterator<Item = usize> {
+        self.recent(object).iter().map(move |version| version.count(path))
     }
     /// Returns true if every cache shows the object, in a version that satisfies `condition`.
     fn always(&self, object: &Object, condition: impl Fn(&Object) -> bool) -> bool {

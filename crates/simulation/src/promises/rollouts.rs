@@ -69,10 +69,24 @@ fn is_disrupted(change: &Change<'_>, pod: &Object) -> bool {
     change.objects.requested_deletions.contains(&pod.uid) || versions.any(|v| v.has_condition("DisruptionTarget"))
 }
 
+/// Returns the pod if its controller has deleted it although every cache shows it as ready.
+fn deleted_ready_pod<'a>(change: &Change<'a>) -> Option<&'a Object> {
+    let pod = change.deleted_by_controller().filter(|pod| pod.kind == POD)?;
+    (!is_disrupted(change, pod) && change.always(pod, Object::is_ready)).then_some(pod)
+}
+
+/// A Deployment's availability also depends on its ReplicaSets, which must delete their unready pods first.
+pub(super) fn replica_sets_keep_ready_pods(change: &Change<'_>) -> Option<Violation> {
+    let (pod, set) = (deleted_ready_pod(change)?, change.owner(REPLICA_SET)?);
+    let left = change.possibly_ready_pods(|other| other.is_owned_by(set)).len();
+    (left < change.recent_counts(set, REPLICAS).min()?)
+        .then(|| Violation::of(set, format!("has deleted the ready {pod}, which leaves {left} ready pods")))
+}
+
 /// If a workload's controller has deleted a ready pod, returns the workload and the pods that it may count as ready.
 fn replacement<'a>(change: &Change<'a>, kind: Kind) -> Option<(&'a Object, Vec<&'a Object>)> {
-    let pod = change.deleted_by_controller().filter(|pod| pod.kind == POD && !is_disrupted(change, pod))?;
-    let owner = steady_owner(change, kind).filter(|_| change.always(pod, Object::is_ready))?;
+    deleted_ready_pod(change)?;
+    let owner = steady_owner(change, kind)?;
     let mut ready = change.possibly_ready_pods(|other| other.is_owned_by(owner));
     ready.retain(|other| !change.is_calm() || !other.is_deleted() || is_disrupted(change, other));
     Some((owner, ready))
@@ -89,11 +103,12 @@ pub(super) fn stateful_sets_start_in_order(change: &Change<'_>) -> Option<Violat
 pub(super) fn stateful_sets_stay_available(change: &Change<'_>) -> Option<Violation> {
     let (set, ready) =
         replacement(change, STATEFUL_SET).filter(|(set, _)| change.new.ordinal() < set.count(REPLICAS))?;
-    if change.new.ordinal() < set.count("spec.updateStrategy.rollingUpdate.partition") {
+    if change.new.ordinal() < change.recent_counts(set, "spec.updateStrategy.rollingUpdate.partition").min()? {
         return Some(Violation::of(set, format!("has deleted {} below its partition", change.new)));
     }
     let available = ready.iter().filter(|pod| pod.ordinal() < set.count(REPLICAS)).count();
-    (available + set.count("spec.updateStrategy.rollingUpdate.maxUnavailable").max(1) < set.count(REPLICAS))
+    let limit = change.recent_counts(set, "spec.updateStrategy.rollingUpdate.maxUnavailable").max()?;
+    (available + limit.max(1) < set.count(REPLICAS))
         .then(|| Violation::of(set, format!("exceeds maxUnavailable: {available} pods are left")))
 }
 

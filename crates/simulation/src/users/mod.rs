@@ -1,4 +1,5 @@
-//! Users who change the cluster at random. Each seed enables only some kinds and actions, so that those meet often.
+//! Users who change the cluster at random. Each developer works on one workload, so that changes to it overlap, and
+//! administrators change everything else. Each user has only some of the actions, because one can hide another's effects.
 
 mod request;
 mod resources;
@@ -14,57 +15,81 @@ use kybern_json::{Value, json};
 use request::{Request, Verb};
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The namespaces of the users.
 pub(crate) const NAMESPACES: [&str; 2] = ["shop", "lab"];
 /// The key of the `NoExecute` taint that users set.
 pub(crate) const MAINTENANCE_TAINT: &str = "example.com/maintenance";
-const USER_COUNT: usize = 2;
+/// The kind of workload that each developer has in most seeds.
+const USUAL_KINDS: [Kind; 4] = [kinds::DEPLOYMENT, kinds::STATEFUL_SET, kinds::DAEMON_SET, kinds::JOB];
+const ADMINISTRATOR_COUNT: usize = 2;
+/// The longest pause between two actions of a user.
+const MAX_PAUSE_SECONDS: usize = 18;
 /// The number of attempts at requests that must succeed, one second apart.
 const MAX_ATTEMPTS: usize = 120;
 
 /// A function that returns the requests of one step, or `None` if the cluster has nothing to apply it to.
 type Action = fn(&mut Choices<'_>) -> Option<Vec<Request>>;
 
-/// The actions that a seed may enable, with their weights.
-const ACTIONS: &[(Action, usize)] = &[
-    (workloads::roll_out, 4),
-    (workloads::scale, 3),
+/// The actions that a developer may have besides rollouts, with their weights.
+const DEVELOPER_ACTIONS: &[(Action, usize)] = &[
+    (workloads::scale, 2),
     (workloads::pause, 1),
     (workloads::delete_pod, 2),
     (workloads::release_pod, 1),
-    (workloads::evict_pods, 2),
+    (workloads::evict_pods, 4),
+    (resources::protect, 1),
+    (resources::delete_object, 2),
+];
+const ROLLOUT_WEIGHT: usize = 5;
+
+/// The actions that an administrator may have besides deletions, with their weights.
+const ADMINISTRATOR_ACTIONS: &[(Action, usize)] = &[
     (workloads::drain_node, 1),
     (workloads::taint_node, 1),
     (workloads::delete_node, 1),
     (resources::create_service, 2),
     (resources::create_volume, 2),
     (resources::create_owners, 2),
-    (resources::upgrade_operator, 2),
+    (resources::upgrade_operator, 3),
     (resources::set_quota, 1),
-    (resources::protect, 2),
-    (resources::delete_object, 4),
+    (resources::protect, 1),
     (resources::delete_namespace, 1),
 ];
+const DELETION_WEIGHT: usize = 2;
+
+/// The workload of a developer.
+struct App {
+    kind: Kind,
+    namespace: &'static str,
+    name: String,
+}
 
 /// The inputs of an action.
 struct Choices<'a> {
     random: &'a mut Random,
     objects: &'a Objects,
-    workload_kinds: &'a [Kind],
+    /// `None` for an administrator.
+    app: Option<&'a App>,
 }
 
 impl<'a> Choices<'a> {
-    /// Returns the objects of these kinds that are cluster-scoped or belong to the users.
-    fn existing(&self, kinds: &[Kind]) -> Vec<&'a Object> {
-        let objects = self.objects;
-        let all = kinds.iter().flat_map(|kind| objects.of(*kind));
-        all.filter(|object| object.namespace.is_empty() || NAMESPACES.contains(&object.namespace.as_str())).collect()
-    }
+    /// Returns an object that the user may change. Kinds with few objects are as likely as the others.
     fn object(&mut self, kinds: &[Kind]) -> Option<&'a Object> {
-        let objects = self.existing(kinds);
-        objects.get(self.random.below(objects.len())).copied()
+        let (objects, app) = (self.objects, self.app);
+        let may_change = |object: &&Object| match app {
+            Some(app) => {
+                object.namespace == app.namespace && (object.name == app.name || object.label("app") == app.name)
+            }
+            None if object.kind == kinds::DEFINITION => object.name == resources::WIDGETS,
+            None => object.namespace.is_empty() || NAMESPACES.contains(&object.namespace.as_str()),
+        };
+        let mut groups: Vec<Vec<&Object>> =
+            kinds.iter().map(|kind| objects.of(*kind).filter(may_change).collect()).collect();
+        groups.retain(|group| !group.is_empty());
+        let group = groups.get(self.random.below(groups.len()))?;
+        Some(self.one_of(group))
     }
     fn namespace(&mut self) -> &'static str {
         NAMESPACES[usize::from(self.random.one_in(4))]
@@ -82,20 +107,11 @@ impl<'a> Choices<'a> {
 pub(crate) struct Users<'a> {
     world: &'a World,
     objects: &'a RefCell<Objects>,
-    actions: Vec<Action>,
-    workload_kinds: Vec<Kind>,
 }
 
 impl<'a> Users<'a> {
     pub(crate) fn new(world: &'a World, objects: &'a RefCell<Objects>) -> Self {
-        let mut random = world.random();
-        let mut actions = vec![workloads::create as Action; 3];
-        actions.push(workloads::roll_out);
-        for (action, weight) in ACTIONS.iter().filter(|_| random.one_in(2)) {
-            actions.extend(std::iter::repeat_n(*action, *weight));
-        }
-        let workload_kinds = (0..=random.below(3)).map(|_| *random.choose(workloads::KINDS)).collect();
-        Self { world, objects, actions, workload_kinds }
+        Self { world, objects }
     }
 
     /// Creates the namespaces and policies.
@@ -105,18 +121,30 @@ impl<'a> Users<'a> {
 
     /// Performs random actions until `end`.
     pub(crate) async fn run(&self, end: Instant) {
-        let user = |_| async move {
-            let (mut random, writer) = (self.world.random(), Writer::new(self.world.admin(), "user", 0));
-            let mut action: Action = workloads::create;
-            while Instant::now() < end {
-                let requests = self.choose_requests(action, &mut random);
-                let is_hasty = requests.is_empty() || random.one_in(3);
-                self.send(&writer, requests).await;
-                sleep(up_to_seconds(&mut random, 12) / if is_hasty { 30 } else { 1 }).await;
-                action = *random.choose(&self.actions);
-            }
+        let mut random = self.world.random();
+        let developers = USUAL_KINDS.into_iter().enumerate().map(|(index, usual)| {
+            let kind = if random.one_in(4) { *random.choose(workloads::KINDS) } else { usual };
+            let namespace = NAMESPACES[usize::from(random.one_in(4))];
+            Some(App { kind, namespace, name: format!("{}{index}", kind.name.to_lowercase()) })
+        });
+        let apps = developers.chain((0..ADMINISTRATOR_COUNT).map(|_| None));
+        futures::future::join_all(apps.map(|app| self.run_user(app, end))).await;
+    }
+
+    async fn run_user(&self, app: Option<App>, end: Instant) {
+        let (mut random, writer) = (self.world.random(), Writer::new(self.world.admin(), "user", 0));
+        let (mut actions, optional) = match app {
+            Some(_) => (vec![workloads::roll_out as Action; ROLLOUT_WEIGHT], DEVELOPER_ACTIONS),
+            None => (vec![resources::delete_object as Action; DELETION_WEIGHT], ADMINISTRATOR_ACTIONS),
         };
-        futures::future::join_all((0..USER_COUNT).map(user)).await;
+        for (action, weight) in optional.iter().filter(|_| random.one_in(2)) {
+            actions.extend(std::iter::repeat_n(*action, *weight));
+        }
+        while Instant::now() < end {
+            self.send(&writer, self.choose_requests(app.as_ref(), &actions, &mut random)).await;
+            let pause = up_to_seconds(&mut random, MAX_PAUSE_SECONDS) / if random.one_in(3) { 30 } else { 1 };
+            sleep_until(end.min(Instant::now() + pause)).await;
+        }
     }
 
     /// Suspends CronJobs, raises quotas and serves all versions of the custom kind, so that the cluster can converge.
@@ -147,11 +175,12 @@ impl<'a> Users<'a> {
         .await
     }
 
-    fn choose_requests(&self, action: Action, random: &mut Random) -> Vec<Request> {
+    fn choose_requests(&self, app: Option<&App>, actions: &[Action], random: &mut Random) -> Vec<Request> {
         let objects = self.objects.borrow();
         let mut requests = resources::missing_prerequisites(&objects);
-        let mut choices = Choices { random, objects: &objects, workload_kinds: &self.workload_kinds };
-        requests.extend(action(&mut choices).unwrap_or_default());
+        let mut choices = Choices { random, objects: &objects, app };
+        let action = choices.one_of(actions);
+        requests.extend(workloads::create(&mut choices).or_else(|| action(&mut choices)).unwrap_or_default());
         requests
     }
 

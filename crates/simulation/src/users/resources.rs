@@ -12,7 +12,8 @@ use kybern_json::{Value, json};
 
 /// The name of a PriorityClass whose pods preempt others.
 pub(super) const HIGH_PRIORITY: &str = "high";
-const WIDGETS: &str = "widgets.example.com";
+/// The name of the custom kind's definition.
+pub(super) const WIDGETS: &str = "widgets.example.com";
 const WIDGET_VERSIONS: [Kind; 2] = [WIDGET, Kind { api_version: "example.com/v2", ..WIDGET }];
 
 /// Returns the requests that create the missing namespaces and policies.
@@ -112,7 +113,8 @@ pub(super) fn serve_all_versions(objects: &Objects) -> Option<Request> {
 }
 
 pub(super) fn set_quota(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
-    let (namespace, spec) = (choices.namespace(), json!({"hard": {"pods": (3 + choices.random.below(8)).to_string()}}));
+    let (namespace, spec) =
+        (choices.namespace(), json!({"hard": {"pods": (4 + choices.random.below(12)).to_string()}}));
     Some(vec![match choices.objects.get(QUOTA, namespace, "limits") {
         Some(quota) => Request::patch_spec(quota, spec),
         None => Request::create(QUOTA, namespace, "limits", json!({"spec": spec})),
@@ -120,9 +122,9 @@ pub(super) fn set_quota(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
 }
 
 pub(super) fn delete_object(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
-    let others: &[Kind] = &[BUDGET, CLAIM, CONFIG_MAP, DEFINITION, QUOTA, SERVICE, VOLUME, WIDGET];
-    let kinds = choices.one_of(&[workloads::KINDS, others]);
-    let object = choices.object(kinds).filter(|object| object.kind != DEFINITION || object.name == WIDGETS)?;
+    let others: &[Kind] = &[BUDGET, CLAIM, CLAIM, CLAIM, CONFIG_MAP, DEFINITION, QUOTA, SERVICE, VOLUME, WIDGET];
+    let kinds = choices.one_of(&[workloads::KINDS, others, others]);
+    let object = choices.object(kinds)?;
     let propagation = choices.one_of(&[Propagation::Background, Propagation::Foreground, Propagation::Orphan]);
     let mut request = Request::delete(object, propagation);
     if object.kind == WIDGET {

@@ -11,29 +11,15 @@ use crate::nodes::{BROKEN_IMAGE, TASK_IMAGE};
 use kybern_client::write::{DeleteOptions, Propagation};
 use kybern_json::{Value, json};
 
-/// The kinds of workloads. Those with more behaviour occur more often.
-pub(super) const KINDS: &[Kind] = &[
-    DEPLOYMENT,
-    DEPLOYMENT,
-    STATEFUL_SET,
-    STATEFUL_SET,
-    STATEFUL_SET,
-    DAEMON_SET,
-    JOB,
-    JOB,
-    CRON_JOB,
-    REPLICA_SET,
-    REPLICATION_CONTROLLER,
-    POD,
-];
-/// No workload is added while this many pods are active.
-const MAX_PODS: usize = 9;
+/// The kinds of workloads.
+pub(super) const KINDS: &[Kind] =
+    &[DEPLOYMENT, STATEFUL_SET, DAEMON_SET, JOB, CRON_JOB, REPLICA_SET, REPLICATION_CONTROLLER, POD];
 
+/// Creates a developer's workload if it is missing.
 pub(super) fn create(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
-    let kind = choices.one_of(choices.workload_kinds);
-    let (namespace, name) = (choices.namespace(), choices.name(kind, 3));
-    let is_full = choices.objects.of(POD).filter(|pod| pod.is_active()).count() >= MAX_PODS;
-    if is_full || choices.objects.get(kind, namespace, &name).is_some() {
+    let app = choices.app?;
+    let (kind, namespace, name) = (app.kind, app.namespace, app.name.as_str());
+    if choices.objects.get(kind, namespace, name).is_some() {
         return None;
     }
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod_spec(choices, kind)});
@@ -45,17 +31,17 @@ pub(super) fn create(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
             "successfulJobsHistoryLimit": choices.random.below(2)}}),
         _ => json!({"spec": replicated_spec(choices, kind, template)}),
     };
-    let mut requests = vec![Request::create(kind, namespace, &name, object)];
-    if choices.random.one_in(2) {
+    let mut requests = vec![Request::create(kind, namespace, name, object)];
+    if !choices.random.one_in(4) {
         let limit = choices.one_of(&["minAvailable", "maxUnavailable"]);
         let spec = json!({"selector": {"matchLabels": {"app": name}}, (limit): 1 + choices.random.below(2)});
-        requests.push(Request::create(BUDGET, namespace, &name, json!({"spec": spec})));
+        requests.push(Request::create(BUDGET, namespace, name, json!({"spec": spec})));
     }
     Some(requests)
 }
 
 fn pod_spec(choices: &mut Choices<'_>, kind: Kind) -> Value {
-    let requests = json!({"cpu": choices.one_of(&["100m", "100m", "700m", "1200m"])});
+    let requests = json!({"cpu": choices.one_of(&["100m", "100m", "100m", "700m", "1200m"])});
     let mut spec = json!({"automountServiceAccountToken": false, "terminationGracePeriodSeconds": 5,
         "containers": [{"name": "main", "image": "web:1", "resources": {"requests": requests}}]});
     if choices.random.one_in(6) {
@@ -92,25 +78,21 @@ fn replicated_spec(choices: &mut Choices<'_>, kind: Kind, template: Value) -> Va
     let labels = &template["metadata"]["labels"];
     let mut spec = json!({"selector": {"matchLabels": labels}, "template": template});
     if kind != DAEMON_SET {
-        spec["replicas"] = (2 + choices.random.below(3)).into();
+        spec["replicas"] = (2 + choices.random.below(4)).into();
     }
     let rolling =
         |(surge, unavailable): (u8, u8)| json!({"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     match kind.name {
         "ReplicationController" => spec["selector"] = labels.clone(),
-        "DaemonSet" => spec["updateStrategy"] = rolling(choices.one_of(&[(0, 1), (0, 2), (1, 0), (2, 0)])),
-        "Deployment" if choices.random.one_in(4) => spec["strategy"] = json!({"type": "Recreate"}),
+        "DaemonSet" => spec["updateStrategy"] = rolling(choices.one_of(&[(0, 1), (0, 1), (0, 2), (1, 0), (2, 0)])),
+        "Deployment" if choices.random.one_in(5) => spec["strategy"] = json!({"type": "Recreate"}),
         "Deployment" => {
             spec["strategy"] = rolling(choices.one_of(&[(1, 0), (0, 1), (1, 1), (2, 1), (4, 0)]));
             spec["revisionHistoryLimit"] = choices.random.below(3).into();
         }
         "StatefulSet" => {
-            spec["podManagementPolicy"] = choices.one_of(&["OrderedReady", "Parallel"]).into();
-            spec["updateStrategy"] = json!({"type": "RollingUpdate"});
-            if choices.random.one_in(2) {
-                spec["updateStrategy"]["rollingUpdate"] =
-                    json!({"partition": choices.random.below(2), "maxUnavailable": 1 + choices.random.below(2)});
-            }
+            spec["podManagementPolicy"] = choices.one_of(&["OrderedReady", "Parallel", "Parallel"]).into();
+            spec["updateStrategy"] = stateful_set_strategy(choices);
             if choices.random.one_in(2) {
                 let policies = ["Retain", "Delete"];
                 spec["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim_spec(None)}]);
@@ -123,11 +105,24 @@ fn replicated_spec(choices: &mut Choices<'_>, kind: Kind, template: Value) -> Va
     spec
 }
 
+fn stateful_set_strategy(choices: &mut Choices<'_>) -> Value {
+    let limits = json!({"partition": choices.random.below(3), "maxUnavailable": 1 + choices.random.below(2)});
+    json!({"type": "RollingUpdate", "rollingUpdate": choices.random.one_in(3).then_some(limits)})
+}
+
+/// Changes a workload's image. A finished Job is deleted instead, so that it runs again.
 pub(super) fn roll_out(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
-    let workload = choices.object(&[DEPLOYMENT, STATEFUL_SET, DAEMON_SET])?;
+    let workload = choices.object(&[DEPLOYMENT, STATEFUL_SET, DAEMON_SET, JOB])?;
+    if workload.kind == JOB {
+        return workload.is_finished().then(|| vec![Request::delete(workload, Propagation::Background)]);
+    }
     let mut container = workload.container().clone();
-    container["image"] = choices.one_of(&["web:1", "web:2", "web:3", "web:4", BROKEN_IMAGE]).into();
-    Some(vec![Request::patch_spec(workload, json!({"template": {"spec": {"containers": [container]}}}))])
+    container["image"] = choices.one_of(&["web:1", "web:2", "web:3", "web:4", "web:5", "web:6", BROKEN_IMAGE]).into();
+    let mut spec = json!({"template": {"spec": {"containers": [container]}}});
+    if workload.kind == STATEFUL_SET && choices.random.one_in(3) {
+        spec["updateStrategy"] = stateful_set_strategy(choices);
+    }
+    Some(vec![Request::patch_spec(workload, spec)])
 }
 
 pub(super) fn scale(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
@@ -177,7 +172,7 @@ pub(super) fn drain_node(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
 
 /// Adds a `NoExecute` taint to a node, or removes it.
 pub(super) fn taint_node(choices: &mut Choices<'_>) -> Option<Vec<Request>> {
-    let node = choices.object(&[NODE])?;
+    let node = choices.objects.of(NODE).find(|node| node.has_taint(MAINTENANCE_TAINT)).or(choices.object(&[NODE]))?;
     let (own, mut taints): (Vec<Value>, Vec<Value>) =
         node.list("spec.taints").iter().cloned().partition(|taint| taint["key"] == MAINTENANCE_TAINT);
     if own.is_empty() {

@@ -18,16 +18,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Each kind, with the longest time before such a fault and its longest duration, in seconds.
 const SCHEDULES: [(FaultKind, usize, usize); 10] = [
-    (FaultKind::Crash, 100, 20),
-    (FaultKind::Partition, 80, 25),
+    (FaultKind::Crash, 60, 20),
+    (FaultKind::Partition, 50, 25),
     (FaultKind::NodeCutOff, 60, 120),
     (FaultKind::LostReplies, 30, 30),
     (FaultKind::LateWatches, 6, 8),
     (FaultKind::ExpiredWatches, 20, 2),
     (FaultKind::RefusingWebhook, 50, 25),
-    (FaultKind::Pause, 80, 20),
+    (FaultKind::Pause, 50, 20),
     (FaultKind::ClockJump, 60, 60),
-    (FaultKind::MembershipChange, 160, 5),
+    (FaultKind::MembershipChange, 100, 5),
 ];
 
 const MAX_CLOCK_JUMP_SECONDS: usize = 300;
@@ -44,12 +44,14 @@ const WEBHOOK_RESOURCES: [&[&str]; 6] = [
 /// Starts random faults for `duration`. Returns when all have ended and the servers have caught up.
 pub(crate) async fn inject(cluster: &Arc<Cluster>, duration: Duration) -> Result<(), String> {
     let (end, processes, mut schedules) = (Instant::now() + duration, Mutex::new(()), Vec::new());
-    let one_in = *cluster.random().choose(&[2, 4, 10]);
+    let one_in = *cluster.random().choose(&[2, 3, 6]);
+    // The checks are strictest while no cache can be late, so most seeds begin without faults of the servers.
+    let calm = duration * *cluster.random().choose(&[0_u32, 1, 2, 2]) / 3;
     for (kind, max_gap, max_duration) in SCHEDULES {
         let mut random = cluster.random();
-        // Cutting off nodes delays no cache, so it also suits the calm seeds, whose checks are the strictest.
-        if random.one_in(if kind == FaultKind::NodeCutOff { 2 } else { one_in }) {
-            schedules.push(Schedule { cluster, kind, random, max_gap, max_duration, end }.run(&processes));
+        let (one_in, delay) = if kind == FaultKind::NodeCutOff { (2, Duration::ZERO) } else { (one_in, calm) };
+        if random.one_in(one_in) {
+            schedules.push(Schedule { cluster, kind, random, max_gap, max_duration, end }.run(delay, &processes));
         }
     }
     futures::future::try_join_all(schedules).await?;
@@ -71,8 +73,9 @@ struct Schedule<'a> {
 
 impl Schedule<'_> {
     /// Runs until the end. The faults that stop and start processes take turns through the lock `processes`.
-    async fn run(mut self, processes: &Mutex<()>) -> Result<(), String> {
+    async fn run(mut self, delay: Duration, processes: &Mutex<()>) -> Result<(), String> {
         let is_exclusive = matches!(self.kind, FaultKind::Crash | FaultKind::Pause | FaultKind::MembershipChange);
+        sleep(delay).await;
         loop {
             sleep_until(self.time_within(self.max_gap)).await;
             let _turn = if is_exclusive { Some(processes.lock().await) } else { None };
