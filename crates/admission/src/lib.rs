@@ -20,5 +20,6 @@ pub use plugin::{AdmissionContext, Operation, Plugin, Request};
 pub use plugins::certificate_signing::is_allowed_for_signer;
 pub use plugins::event_rate_limit::{EventLimit, parse_event_limits};
 pub use plugins::image_policy::{ImagePolicy, ImagePolicySettings, parse_image_policy_settings};
+pub use plugins::namespace_lifecycle::active_namespace;
 pub use plugins::node_restriction::node::may_set_label;
 pub use plugins::pod_security::{PodSecuritySettings, parse_pod_security_settings};

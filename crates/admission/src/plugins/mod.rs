@@ -15,7 +15,7 @@ mod gateway_services;
 pub(crate) mod image_policy;
 mod ingress_limits;
 mod limit_ranger;
-mod namespace_lifecycle;
+pub(crate) mod namespace_lifecycle;
 mod node_declared_features;
 pub(crate) mod node_restriction;
 mod node_taints;

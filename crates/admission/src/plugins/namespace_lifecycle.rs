@@ -1,7 +1,10 @@
 //! NamespaceLifecycle: rejects new objects in namespaces that are missing or terminating.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
+use kybern_api::environment::Lister;
 use kybern_api::error::{Cause, Status};
+use kybern_api::kind::KindDef;
+use kybern_api::object::Object;
 use kybern_json::Value;
 
 /// Namespaces that cannot be deleted.
@@ -25,20 +28,27 @@ impl Plugin for NamespaceLifecycle {
         if !is_create || !req.def.namespaced() || req.is_for("authorization.k8s.io", "localsubjectaccessreviews") {
             return Ok(());
         }
-        let Some(namespace) = ctx.objects.get("", "namespaces", "", req.namespace) else {
-            return Err(Status::not_found("", "namespaces", req.namespace));
-        };
-        if namespace.metadata.deletion_timestamp.is_some() {
-            return Err(namespace_terminating_error(req));
-        }
-        Ok(())
+        active_namespace(ctx.objects, req.def, req.namespace, req.name).map(drop)
     }
 }
 
-fn namespace_terminating_error(req: &Request<'_>) -> Status {
-    let namespace = req.namespace;
-    let mut status =
-        req.forbidden(&format!("unable to create new content in namespace {namespace} because it is being terminated"));
+/// Returns the namespace for a new object of the kind `def`.
+///
+/// # Errors
+/// If the namespace is missing or terminating.
+pub fn active_namespace(objects: &dyn Lister, def: &KindDef, namespace: &str, name: &str) -> Result<Object, Status> {
+    match objects.get("", "namespaces", "", namespace) {
+        None => Err(Status::not_found("", "namespaces", namespace)),
+        Some(found) if found.metadata.deletion_timestamp.is_some() => {
+            Err(namespace_terminating_error(def, namespace, name))
+        }
+        Some(found) => Ok(found),
+    }
+}
+
+fn namespace_terminating_error(def: &KindDef, namespace: &str, name: &str) -> Status {
+    let reason = format!("unable to create new content in namespace {namespace} because it is being terminated");
+    let mut status = Status::forbidden(&def.group, &def.plural, name, &reason);
     if let Some(details) = status.details.as_mut() {
         details.causes.push(Cause {
             reason: "NamespaceTerminating".into(),

@@ -20,6 +20,7 @@ pub mod kinds;
 pub(crate) mod kubernetes_service;
 pub(crate) mod metadata;
 mod names;
+mod namespace_guard;
 mod parameter_access;
 mod proposals;
 pub(crate) mod quota;

@@ -32,8 +32,11 @@ impl ObjectWriter<'_> {
             self.encode(obj).await?;
             return Ok(Some(WrittenObject { object: self.dry_run_object(obj, None), outcome: WriteOutcome::Created }));
         }
+        let mut namespace_conflicts = 0;
         loop {
             let (mut guards, ops) = allocations.assign_values(self.server, obj).await?;
+            let namespace_index = guards.len();
+            guards.extend(self.namespace_guard(&name, namespace_conflicts)?);
             let first_quota_guard = guards.len();
             let (first_quota_index, ops) = append_charges(&charges, &mut guards, ops);
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
@@ -81,6 +84,10 @@ impl ObjectWriter<'_> {
                 // Either an object with expired usage has changed, or expired usage may still make room.
                 CommitOutcome::GuardFailed(index) if index >= first_quota_guard => {
                     charges = self.recheck_quota(&name, Some(&*obj), None).await?;
+                }
+                CommitOutcome::GuardFailed(index) if index == namespace_index => {
+                    namespace_conflicts += 1;
+                    self.server.storage.cache_barrier().await?;
                 }
                 CommitOutcome::GuardFailed(index) => allocations.handle_failed_guard(index, obj)?,
             }

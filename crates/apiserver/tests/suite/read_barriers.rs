@@ -32,6 +32,8 @@ struct CountingStore {
     caught_up: watch::Sender<bool>,
     /// A stale view. If set, reads use it until the next barrier or write.
     stale_view: Mutex<Option<Arc<dyn View>>>,
+    /// Writes wait while this is locked.
+    write_gate: tokio::sync::Mutex<()>,
 }
 
 impl CountingStore {
@@ -42,6 +44,7 @@ impl CountingStore {
             barriers: AtomicUsize::new(0),
             caught_up,
             stale_view: Mutex::default(),
+            write_gate: tokio::sync::Mutex::default(),
         })
     }
     fn set_stale_view(&self, stale_view: Option<Arc<dyn View>>) {
@@ -67,6 +70,7 @@ impl Store for CountingStore {
         self.store.wait_for(revision, timeout).await
     }
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error> {
+        drop(self.write_gate.lock().await);
         let outcome = self.store.txn(txn).await;
         self.set_stale_view(None);
         outcome
@@ -171,6 +175,29 @@ async fn no_write_is_checked_against_stale_state() {
     let options = json!({"preconditions": {"resourceVersion": newest_revision}});
     let deleted = stale_server.call("DELETE", &path, &options).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_create_fails_only_if_its_namespace_has_been_deleted() {
+    let store = CountingStore::new(CAUGHT_UP);
+    let other_server = Builder::default().store(store.store.clone()).start().await;
+    let slow_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    assert_eq!(other_server.call("POST", "/api/v1/namespaces", &namespace).await.code, 201);
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "late-"}});
+    for (method, body, code) in
+        [("PATCH", json!({"metadata": {"labels": {"a": "b"}}}), 201), ("DELETE", no_body(), 403)]
+    {
+        let gate = store.write_gate.lock().await;
+        let change_namespace = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(other_server.call(method, "/api/v1/namespaces/shop", &body).await.code, 200);
+            drop(gate);
+        };
+        let create = slow_server.call("POST", "/api/v1/namespaces/shop/configmaps", &config_map);
+        let (response, ()) = tokio::join!(create, change_namespace);
+        assert_eq!(response.code, code, "{}", response.text());
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
-//! Promises that nothing is deleted while it is needed.
+//! Promises that nothing is deleted while it is needed, or left behind by its namespace.
 
 use super::{Change, Violation};
-use crate::kinds::{CLAIM, CONFIG_MAP, NODE, POD, REPLICA_SET, VOLUME};
+use crate::kinds::{CLAIM, CONFIG_MAP, NAMESPACE, NODE, POD, REPLICA_SET, VOLUME};
 use crate::nodes::RECLAIM_PREFIX;
 use crate::objects::Object;
 
@@ -17,6 +17,12 @@ pub(super) fn owned_objects_stay(change: &Change<'_>) -> Option<Violation> {
     }
     let owner = change.objects.owners(object).find(|owner| !owner.is_deleted())?;
     Some(Violation::of(object, format!("was collected although its owner {owner} exists")).with([owner]))
+}
+
+pub(super) fn deleted_namespaces_get_no_objects(change: &Change<'_>) -> Option<Violation> {
+    let object = change.created(change.new.kind)?;
+    let namespace = change.objects.versions(NAMESPACE, "", &object.namespace).last()?.as_ref();
+    namespace.is_deleted().then(|| Violation::of(object, "was created in a deleted namespace").with([namespace]))
 }
 
 pub(super) fn claimed_volumes_stay(change: &Change<'_>) -> Option<Violation> {

@@ -33,6 +33,7 @@ const PROMISES: &[Promise] = &[
     deletion::owned_objects_stay,
     deletion::claimed_volumes_stay,
     deletion::used_claims_stay,
+    deletion::deleted_namespaces_get_no_objects,
     allocation::nothing_is_assigned_twice,
     allocation::nodes_are_not_overbooked,
     allocation::quotas_hold,
@@ -120,13 +121,9 @@ impl<'a> Change<'a> {
     /// Returns the old version if this change deletes it, and no user has deleted the object or its namespace.
     fn deleted_by_controller(&self) -> Option<&'a Object> {
         let old = self.old.filter(|old| self.new.is_deleted() && !old.is_deleted())?;
-        let created_at = self.objects.versions_of(old).iter().find(|version| version.uid == old.uid)?.at;
-        let namespace = since(
-            self.objects.versions(NAMESPACE, "", &old.namespace),
-            created_at.saturating_sub(Duration::from_millis(1)),
-        );
+        let namespace = self.objects.versions(NAMESPACE, "", &old.namespace).last();
         let is_requested = self.objects.requested_deletions.contains(&old.uid);
-        (!is_requested && !namespace.iter().any(|version| version.is_deleted())).then_some(old)
+        (!is_requested && namespace.is_none_or(|namespace| !namespace.is_deleted())).then_some(old)
     }
     /// Returns the changed object's owner of this kind, unless that is being deleted.
     fn owner(&self, kind: Kind) -> Option<&'a Object> {

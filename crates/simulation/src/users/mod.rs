@@ -157,8 +157,6 @@ impl<'a> Users<'a> {
                 .map(|job| Request::patch_spec(job, json!({"suspend": true})))
                 .chain(quotas.map(|quota| Request::patch_spec(quota, json!({"hard": {"pods": "500"}}))))
                 .chain(resources::serve_all_versions(objects))
-                // As in Kubernetes, a server with a late cache may have put objects into a removed namespace.
-                .chain(resources::missing_prerequisites(objects))
                 .collect()
         })
         .await
