@@ -104,6 +104,8 @@ pub struct Config {
     pub retention: Retention,
     /// The size limit for the Raft log.
     pub log: LogLimits,
+    /// The memory for rows that RocksDB has not flushed yet: [`crate::WRITE_BUFFER_BYTES`], or less on small machines.
+    pub write_buffer_bytes: usize,
     /// The disk space to keep free. Writes that add data are refused if they would use it.
     pub reserve: DiskReserve,
     /// Measures free disk space: [`crate::disk_usage`], except in tests.
@@ -230,6 +232,7 @@ impl Config {
             log: LogLimits::default(),
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(crate::disk_usage),
+            write_buffer_bytes: crate::WRITE_BUFFER_BYTES,
             lease_prefixes: Vec::new(),
         }
     }

@@ -1,10 +1,13 @@
 //! The store's Prometheus metrics.
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The store's metrics. Clones share their values.
 #[derive(Clone)]
@@ -14,6 +17,8 @@ pub(crate) struct Metrics {
     proposals: Counter,
     forwards: Counter,
     barriers: Counter,
+    /// The start of the disk write that is in progress.
+    pub(crate) write_start: Arc<Mutex<Option<Instant>>>,
     /// The current term.
     pub(crate) term: Gauge,
     /// Index of the last applied log entry.
@@ -40,6 +45,7 @@ impl Metrics {
             proposals: Counter::default(),
             forwards: Counter::default(),
             barriers: Counter::default(),
+            write_start: Arc::default(),
             term: Gauge::default(),
             applied_index: Gauge::default(),
             revision: Gauge::default(),

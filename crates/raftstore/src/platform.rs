@@ -72,7 +72,7 @@ impl InlineDatabase {
         queue: impl Fn(WriteJob) + Send + Sync + 'static,
         on_flush: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<(Self, Writer)> {
-        let db = open_database(path).map_err(io::Error::other)?;
+        let db = open_database(path, crate::WRITE_BUFFER_BYTES).map_err(io::Error::other)?;
         for family in Family::ALL {
             // Compactions run on background threads and change the file sizes, which decide when the log is purged.
             db.set_options_cf(family.handle(&db)?, &[("disable_auto_compactions", "true")])

@@ -53,7 +53,7 @@ impl StoppedMember {
         let uninitialized = || StartError::Uninitialized(data_dir.to_owned());
         // Check that there is a database first, because `open_database` would create one.
         RaftStore::identity(data_dir)?.ok_or_else(uninitialized)?;
-        let db = open_database(data_dir)?;
+        let db = open_database(data_dir, crate::WRITE_BUFFER_BYTES)?;
         let identity = read_server_identity(&db, data_dir)?.ok_or_else(uninitialized)?;
         let damage = recorded_damage(&db).map_err(|error| damaged_error(data_dir, error))?;
         let disk = Database::start(db, Metrics::new(&mut Registry::default()));

@@ -113,21 +113,26 @@ pub(crate) struct AppliedRecord {
 #[error("damaged {0} row")]
 pub(crate) struct CorruptRow(pub(crate) &'static str);
 
-/// Total size of all memtables before they are flushed to SST files. Under load, flushes and compactions cost as much
+/// Default size of all memtables before they are flushed to SST files. Under load, flushes and compactions cost as much
 /// as all the store's other work; a larger buffer reduces that cost. An idle store uses almost none of the buffer.
-const WRITE_BUFFER_BYTES: usize = 16 << 20;
+pub const WRITE_BUFFER_BYTES: usize = 16 << 20;
+
+/// Opens or creates the database with the default write buffer.
+pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
+    open_with_buffer(path, WRITE_BUFFER_BYTES)
+}
 
 /// Opens or creates the database, with options tuned for low memory use.
 ///
 /// Recovery tolerates only an incomplete last record in the write-ahead log. Any other damage is an error: a silently
 /// shortened log would lose votes or acknowledged entries.
-pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
-    let cache = Cache::new_lru_cache(4 << 20);
+pub(crate) fn open_with_buffer(path: &Path, buffer_bytes: usize) -> Result<DB, rocksdb::Error> {
+    let cache = Cache::new_lru_cache(buffer_bytes / 4);
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     let allow_stall = false;
-    let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFER_BYTES, allow_stall);
+    let buffers = WriteBufferManager::new_write_buffer_manager(buffer_bytes, allow_stall);
     options.set_write_buffer_manager(&buffers);
     // Families that skip the write-ahead log are only consistent if they are flushed together.
     options.set_atomic_flush(true);
@@ -147,7 +152,8 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     options.set_log_level(LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache)));
+    let families = Family::ALL
+        .map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache, buffer_bytes)));
     DB::open_cf_descriptors(&options, path, families)
 }
 
@@ -163,7 +169,7 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
     DB::open_cf_descriptors_read_only(&options, path, families, fail_if_log_exists)
 }
 
-fn family_options(family: Family, cache: &Cache) -> Options {
+fn family_options(family: Family, cache: &Cache, buffer_bytes: usize) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     // Rows are read sequentially, at startup and when a member catches up. Neighbouring rows are similar, so large
@@ -173,8 +179,8 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
     // Each family may use more than a quarter of the total, because all families are flushed anyway when their combined
-    // size reaches `WRITE_BUFFER_BYTES`.
-    options.set_write_buffer_size(WRITE_BUFFER_BYTES / 2);
+    // size reaches `buffer_bytes`.
+    options.set_write_buffer_size(buffer_bytes / 2);
     options.set_max_write_buffer_number(2);
     options.set_arena_block_size(64 << 10);
     // Each flush of the state spans nearly all keys, so each merge of level 0 rewrites the whole next level. That level

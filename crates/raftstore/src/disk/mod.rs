@@ -137,10 +137,12 @@ impl Database {
         let write_all = move || {
             raise_thread_priority();
             while let Ok(first) = job_receiver.recv() {
+                *writer.metrics.write_start.lock() = Some(Instant::now());
                 let write = AssertUnwindSafe(|| writer.write(first, || job_receiver.try_recv().ok()));
                 if let Err(panic) = std::panic::catch_unwind(write) {
                     abort_after_panic("store-writer", &*panic);
                 }
+                *writer.metrics.write_start.lock() = None;
             }
         };
         database.thread = Some(std::thread::Builder::new().name("store-writer".into()).spawn(write_all)?);

@@ -105,7 +105,7 @@ impl RaftStore {
         if !data_dir.join("CURRENT").exists() {
             return if has_data(data_dir) { Err(damaged_error(data_dir, "CURRENT is missing")) } else { Ok(None) };
         }
-        let db = open_database(data_dir)?;
+        let db = open_database(data_dir, crate::WRITE_BUFFER_BYTES)?;
         Ok(read_identity(&db, data_dir)?.map(|identity| (identity.cluster, identity.member)))
     }
 
@@ -330,6 +330,11 @@ impl RaftStore {
         self.context.disk_space.health()
     }
 
+    /// Returns how long this member's current write to its disk has taken so far, or zero if there is none.
+    pub fn disk_stall(&self) -> std::time::Duration {
+        self.context.metrics.write_start.lock().map(|start| start.elapsed()).unwrap_or_default()
+    }
+
     /// Returns the members' reports about damaged data and the witness's log. They are up to date after a read barrier.
     pub fn reports(&self) -> MemberReports {
         reports::current(&self.context)
@@ -484,10 +489,10 @@ impl Store for RaftStore {
     }
 }
 
-pub(crate) fn open_database(data_dir: &Path) -> Result<rocksdb::DB, StartError> {
+pub(crate) fn open_database(data_dir: &Path, buffer_bytes: usize) -> Result<rocksdb::DB, StartError> {
     let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
     std::fs::create_dir_all(data_dir).map_err(|error| open_error(error.to_string()))?;
-    column_families::open(data_dir).map_err(|error| match error.kind() {
+    column_families::open_with_buffer(data_dir, buffer_bytes).map_err(|error| match error.kind() {
         rocksdb::ErrorKind::Corruption => damaged_error(data_dir, error),
         // RocksDB's manifest refers to a file that is missing.
         _ if error.as_ref().contains("No such file") => damaged_error(data_dir, error),
@@ -510,7 +515,7 @@ fn has_data(data_dir: &Path) -> bool {
 }
 
 fn start_database(config: &Config, metrics: &Metrics) -> Result<Arc<Database>, StartError> {
-    let disk = Database::start(open_database(&config.data_dir)?, metrics.clone());
+    let disk = Database::start(open_database(&config.data_dir, config.write_buffer_bytes)?, metrics.clone());
     let open_error =
         |error: std::io::Error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() };
     disk.map(Arc::new).map_err(open_error)

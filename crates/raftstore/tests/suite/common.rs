@@ -87,6 +87,7 @@ pub fn config(dir: &Path, id: Option<MemberId>, port: u16, tls: &Tls) -> Config 
         log: LogLimits::default(),
         reserve: DiskReserve::default(),
         disk_probe: Arc::new(disk_usage),
+        write_buffer_bytes: kybern_raftstore::WRITE_BUFFER_BYTES,
         lease_prefixes: Vec::new(),
     }
 }

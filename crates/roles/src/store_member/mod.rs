@@ -238,6 +238,7 @@ fn store_config(
         log,
         reserve: kybern_raftstore::DiskReserve::default(),
         disk_probe: Arc::new(kybern_raftstore::disk_usage),
+        write_buffer_bytes: kybern_raftstore::WRITE_BUFFER_BYTES,
         lease_prefixes: kybern_apiserver::lease_prefixes(),
     })
 }

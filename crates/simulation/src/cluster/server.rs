@@ -146,6 +146,7 @@ async fn start_store(
         log,
         reserve: DiskReserve::default(),
         disk_probe: Arc::new(|_| Ok(DiskUsage { total: 1 << 40, available: 1 << 39 })),
+        write_buffer_bytes: kybern_raftstore::WRITE_BUFFER_BYTES,
         lease_prefixes: kybern_apiserver::lease_prefixes(),
     };
     Ok((RaftStore::start_inline(config, database, connector, incoming).await?, disk))

@@ -152,6 +152,7 @@ impl Cluster {
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
             // The clients renew their markers like leases.
+            write_buffer_bytes: crate::WRITE_BUFFER_BYTES,
             lease_prefixes: vec![MARKER_PREFIX.into()],
         };
         let database = Arc::downgrade(&inline_database.database);

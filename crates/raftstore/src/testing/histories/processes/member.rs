@@ -102,6 +102,7 @@ impl Settings {
             log: SHORT_LOG,
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(disk_usage),
+            write_buffer_bytes: crate::WRITE_BUFFER_BYTES,
             lease_prefixes: Vec::new(),
         }
     }
