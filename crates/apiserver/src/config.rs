@@ -1,5 +1,6 @@
 //! The configuration of a server.
 
+use crate::overload::ResourceProbe;
 use crate::registry::ranges::ServiceRanges;
 use kybern_api::zpages::SharedFlags;
 use kybern_authn::tls::Identity;
@@ -27,6 +28,10 @@ pub struct Config {
     /// Maximum number of concurrent requests, not counting long-running and exempt ones. API Priority and Fairness
     /// divides this limit among the priority levels. Default 600.
     pub max_requests: usize,
+    /// The memory of the server's machine or cgroup in bytes, by which caches and budgets are sized. Default unlimited.
+    pub memory_limit: usize,
+    /// Detects a shortage of memory and a stalled disk. Default `None`.
+    pub resource_probe: Option<Arc<dyn ResourceProbe>>,
     /// Time allowed for a client to send its headers. Default 32 s.
     pub header_timeout: Duration,
     /// Time allowed for a TLS handshake. Default 10 s.
@@ -71,7 +76,18 @@ pub struct ClientAuthorities {
     pub is_rotating: bool,
 }
 
+/// Returns the size of a cache on a server with `memory_limit` bytes: `full_size` from 2 GiB upwards, and
+/// proportionally less below, down to an eighth.
+pub fn scale_to_memory(full_size: usize, memory_limit: usize) -> usize {
+    full_size / 8 * memory_limit.div_ceil(256 << 20).clamp(1, 8)
+}
+
 impl Config {
+    /// Applies [`scale_to_memory`] with this server's memory.
+    pub fn scale_to_memory(&self, full_size: usize) -> usize {
+        scale_to_memory(full_size, self.memory_limit)
+    }
+
     /// Returns the defaults for a server reachable at `advertise_address`.
     pub fn new(advertise_address: SocketAddr) -> Self {
         Self {
@@ -82,6 +98,8 @@ impl Config {
             request_timeout: Duration::from_secs(60),
             write_timeout: Duration::from_secs(34),
             max_requests: 600,
+            memory_limit: usize::MAX,
+            resource_probe: None,
             header_timeout: Duration::from_secs(32),
             handshake_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(10),

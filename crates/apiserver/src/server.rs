@@ -14,6 +14,7 @@ use crate::listeners::local::LocalTransport;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
 use crate::non_resource;
+use crate::overload::{self, OverloadGuard, Shortage};
 use crate::path_handler::PathHandler;
 use crate::registry::bootstrap::create_system_objects;
 use crate::registry::custom_resources::DefinitionWatcher;
@@ -144,8 +145,9 @@ impl ApiServer {
         let connections =
             Connections::new(storage.kinds.clone(), config.front_proxy.clone(), clock.clone(), tasks.clone());
         let webhook_client = WebhookClient::new(connections.network.clone(), clock.clone(), tasks.clone());
-        let converter = Arc::new(Converter::new(webhook_client.clone(), dependencies.ids.clone()));
+        let converter = Arc::new(Converter::new(webhook_client.clone(), dependencies.ids.clone(), &config));
         let server = Self(Arc::new(ServerState {
+            overload: OverloadGuard::new(&config),
             zpages: non_resource::zpages(config.flags.clone(), clock.now()),
             config,
             clock,
@@ -211,6 +213,12 @@ impl ApiServer {
         state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
         let sampler = supervised_task("usage-history", state, &client, |state, _| sample_nodes(state));
         state.tasks.spawn_until_stop(sampler);
+        state.tasks.spawn_until_stop(supervised_task("memory-monitor", state, &bootstrap, overload::monitor::run));
+    }
+
+    /// Returns the reasons for which this server has recently rejected writes, each with the time since then.
+    pub fn recent_shortages(&self) -> Vec<(Shortage, std::time::Duration)> {
+        self.0.overload.recent_shortages()
     }
 
     /// Returns a transport for a component in this process. `agent` is its user agent and the field manager for its

@@ -14,6 +14,7 @@ use crate::connections::Connections;
 use crate::conversion::Converter;
 use crate::metrics::Metrics;
 use crate::openapi::DocumentCache;
+use crate::overload::OverloadGuard;
 use crate::path_handler::PathHandler;
 use crate::storage::Storage;
 use crate::tasks::Tasks;
@@ -37,6 +38,7 @@ pub(crate) struct ServerState {
     pub(crate) converter: Arc<Converter>,
     pub(crate) webhook_client: WebhookClient,
     pub(crate) access: Access,
+    pub(crate) overload: OverloadGuard,
     pub(crate) admission: Admission,
     pub(crate) path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
     pub(crate) health_checks: Vec<(&'static str, HealthStatus)>,

@@ -117,6 +117,12 @@ impl Caches {
         });
     }
 
+    /// Drops the changes of all kinds that are older than `max_age_seconds`, ahead of their time.
+    pub(crate) fn shorten_windows(&self, max_age_seconds: i64) {
+        let later = self.clock.now().as_second() + WindowLimits::default().max_age_seconds - max_age_seconds;
+        self.table.load().values().for_each(|entry| entry.cache.drop_old_changes(later));
+    }
+
     /// Removes a cache.
     pub(crate) fn remove(&self, cache: &Arc<KindCache>) {
         self.table.rcu(|table| {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum size in bytes of the `recent` objects. When they exceed it, they replace the `older` objects, so the cache
 /// holds about twice this size.
-const MAX_BYTES: usize = 16 << 20;
+pub(super) const MAX_BYTES: usize = 16 << 20;
 /// Approximate memory overhead of an object in addition to its JSON, in bytes.
 const OVERHEAD: usize = 512;
 
@@ -31,11 +31,11 @@ impl Key {
 }
 
 /// The converted objects of all kinds.
-#[derive(Default)]
 pub(crate) struct ConversionCache(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    max_bytes: usize,
     recent: HashMap<Key, Object>,
     recent_bytes: usize,
     older: HashMap<Key, Object>,
@@ -55,7 +55,7 @@ impl State {
     fn insert(&mut self, key: Key, object: Object) {
         self.recent_bytes += object.bytes.len() + OVERHEAD;
         self.recent.insert(key, object);
-        if self.recent_bytes > MAX_BYTES {
+        if self.recent_bytes > self.max_bytes {
             self.older = std::mem::take(&mut self.recent);
             self.recent_bytes = 0;
         }
@@ -91,6 +91,10 @@ pub(super) struct Claim<'c> {
 }
 
 impl ConversionCache {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self(Mutex::new(State { max_bytes, ..State::default() }))
+    }
+
     /// Fills `converted` from the cache, and claims the missing objects that no other request is converting.
     pub(super) fn claim(&self, keys: &[Key], converted: &mut [Option<Object>]) -> Claim<'_> {
         let call = Arc::<PendingConversion>::default();
@@ -171,7 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_requests_share_one_conversion() {
-        let cache = ConversionCache::default();
+        let cache = ConversionCache::new(MAX_BYTES);
         let (mut first_slots, mut second_slots) = (vec![None, None], vec![None]);
         let claim = cache.claim(&[key(1), key(1)], &mut first_slots);
         assert_eq!(claim.indexes(), [0], "an object that is requested twice is converted once");
@@ -187,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiters_fail_if_the_call_fails_but_not_if_it_is_cancelled() {
-        let cache = ConversionCache::default();
+        let cache = ConversionCache::new(MAX_BYTES);
         let mut slots = vec![None];
         for fails in [true, false] {
             let claim = cache.claim(&[key(1)], &mut slots);
@@ -203,7 +207,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_recently_used_objects_are_kept() {
-        let cache = ConversionCache::default();
+        let cache = ConversionCache::new(MAX_BYTES);
         let size = MAX_BYTES / 4;
         for revision in 0..20 {
             let mut slot = vec![None];

@@ -50,8 +50,8 @@ pub(crate) struct Converter {
 
 impl Converter {
     /// Creates a converter with an empty cache.
-    pub(crate) fn new(client: WebhookClient, ids: Arc<dyn IdGenerator>) -> Self {
-        Self { client, ids, cache: ConversionCache::default() }
+    pub(crate) fn new(client: WebhookClient, ids: Arc<dyn IdGenerator>, config: &crate::Config) -> Self {
+        Self { client, ids, cache: ConversionCache::new(config.scale_to_memory(cache::MAX_BYTES)) }
     }
 
     /// Converts objects to `api_version`, and returns them in the same order. Each object must contain its

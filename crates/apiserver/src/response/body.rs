@@ -2,6 +2,7 @@
 
 use crate::audit::AuditRecord;
 use crate::flowcontrol::Seat;
+use crate::overload::Reservation;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::stream::BoxStream;
@@ -51,6 +52,7 @@ pub struct Body {
     _record: Option<Box<AuditRecord>>,
     /// Releases the request's flow control seat when it is dropped.
     _seat: Option<oneshot::Sender<()>>,
+    _reservation: Option<Box<Reservation>>,
 }
 
 enum BodyKind {
@@ -77,7 +79,7 @@ impl std::fmt::Debug for Body {
 
 impl Body {
     fn from_kind(kind: BodyKind) -> Self {
-        Self { kind, must_yield: false, _record: None, _seat: None }
+        Self { kind, must_yield: false, _record: None, _seat: None, _reservation: None }
     }
     /// Creates an empty body.
     pub fn empty() -> Self {
@@ -116,6 +118,10 @@ impl Body {
     /// Attaches the audit record, which logs the response as complete once the body has been sent or aborted.
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
         Self { _record: Some(Box::new(record)), ..self }
+    }
+    /// Attaches the reservation for the memory that the body holds.
+    pub(crate) fn with_reservation(self, reservation: Option<Reservation>) -> Self {
+        Self { _reservation: reservation.map(Box::new), ..self }
     }
     /// Attaches the request's flow control seat (concurrency slot). For a long response, sending is most of the work,
     /// so the request keeps its seat until the body has been sent. The seat is released after `timeout` at the latest,

@@ -3,7 +3,7 @@
 use crate::registry::kinds::Resource;
 use crate::response::body::{ItemCost, ListBody, PieceBody};
 use crate::response::negotiate::{MetaVersion, NO_PROTOBUF, Representation, ResponseFormat};
-use crate::response::protobuf_list::{self, EncodeItems, MEMORY_BUDGET};
+use crate::response::protobuf_list::{self, EncodeItems};
 use crate::response::table::TableWriter;
 use crate::response::{ListPage, partial};
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub(crate) fn write_item(resource: &Resource, object: &Object, out: &mut Vec<u8>
 }
 
 /// Returns a page as one protobuf message in pieces. The message starts with its length, so the whole page is encoded
-/// first, in parallel on blocking threads. Items that exceed a memory budget are encoded again as the body is read.
+/// first, in parallel on blocking threads. Items that exceed `budget` bytes are encoded again as the body is read.
 ///
 /// # Errors
 /// 406 if the kind has no protobuf encoding; 500 if a stored object does not match its schema.
@@ -85,6 +85,7 @@ pub async fn render_protobuf(
     resource: &Resource,
     page: ListPage,
     format: &ResponseFormat,
+    budget: usize,
 ) -> Result<PieceBody, Status> {
     let (def, served) = (resource.def(), resource.served());
     let partial_version =
@@ -101,7 +102,7 @@ pub async fn render_protobuf(
     let (resource, encoder) = (resource.clone(), message.clone());
     let encode: EncodeItems =
         Arc::new(move |items: &[Object]| encoder.items(&items_json(&resource, items, partial_version)?));
-    protobuf_list::render(&message, header, page.items, encode, MEMORY_BUDGET).await
+    protobuf_list::render(&message, header, page.items, encode, budget).await
 }
 
 /// Encodes each object as JSON in the requested version, or only its metadata if `partial_version` is set.

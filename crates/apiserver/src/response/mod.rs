@@ -4,7 +4,7 @@ pub mod body;
 pub mod list;
 pub mod negotiate;
 pub mod partial;
-mod protobuf_list;
+pub(crate) mod protobuf_list;
 pub mod respond;
 pub mod table;
 pub mod watch;

@@ -4,6 +4,8 @@
 //! up to a budget. The other items are only measured, and are encoded again as the client reads. Objects are immutable,
 //! so both passes produce the same bytes.
 
+use crate::config::Config;
+use crate::overload::Reservation;
 use crate::response::body::{PieceBody, PieceStream};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -17,13 +19,13 @@ use std::sync::{Arc, LazyLock};
 
 /// Memory in which one list may keep encoded items until they are sent, in bytes. It holds 10,000 pods of 3 KB, so
 /// ordinary lists are encoded only once.
-pub(super) const MEMORY_BUDGET: usize = 32 << 20;
+const MEMORY_BUDGET: usize = 32 << 20;
 
 /// Number of items that are encoded as one unit of work. The encodings of repeated values are reused within a batch.
 const BATCH_SIZE: usize = 256;
 
-/// A batch of large objects ends early, once it has this many stored bytes.
-const BATCH_BYTES: usize = 4 << 20;
+/// A batch of large objects ends early, once it has an eighth of the budget in stored bytes, but at least this many.
+const MIN_BATCH_BYTES: usize = 128 << 10;
 
 /// Number of batches of one list that are measured at once: two per core, so that no core has to wait for its next
 /// batch. It is computed once, because finding the number of cores reads several cgroup files.
@@ -51,6 +53,14 @@ impl Batch {
             Self::Deferred { size, .. } => *size,
         }
     }
+}
+
+/// Reserves the memory for encoding `items`, and returns their budget. It is 0 if other requests have taken the memory.
+pub(crate) fn reserve_memory(items: &[Object], config: &Config, reservation: &mut Reservation) -> usize {
+    let budget = config.scale_to_memory(MEMORY_BUDGET);
+    let stored_bytes: usize = items.iter().map(|item| item.bytes.len()).sum();
+    let read_ahead_bytes = READ_AHEAD_BATCHES * (budget / 8);
+    if reservation.resize(stored_bytes.min(budget + read_ahead_bytes)) { budget } else { 0 }
 }
 
 /// Returns the encoded `header` and the items in the envelope of `message`. Keeps at most `budget` bytes of encoded
@@ -81,7 +91,7 @@ fn measure_batches(
     budget: usize,
 ) -> BoxStream<'static, Result<Batch, Status>> {
     let total_size = Arc::new(AtomicUsize::new(0));
-    let batches = stream::iter(split_into_batches(items)).map(move |items| {
+    let batches = stream::iter(split_into_batches(items, budget)).map(move |items| {
         let (encode, total_size) = (Arc::clone(&encode), Arc::clone(&total_size));
         run_blocking(move || {
             let bytes = encode(&items)?;
@@ -109,14 +119,14 @@ fn stream_batches(batches: Vec<Batch>, encode: EncodeItems) -> PieceStream {
     pieces.buffered(READ_AHEAD_BATCHES).boxed()
 }
 
-fn split_into_batches(items: Vec<Object>) -> impl Iterator<Item = Vec<Object>> {
+fn split_into_batches(items: Vec<Object>, budget: usize) -> impl Iterator<Item = Vec<Object>> {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
         let (mut batch, mut stored_bytes) = (Vec::with_capacity(items.len().min(BATCH_SIZE)), 0);
         for item in items.by_ref().take(BATCH_SIZE) {
             stored_bytes += item.bytes.len();
             batch.push(item);
-            if stored_bytes >= BATCH_BYTES {
+            if stored_bytes >= MIN_BATCH_BYTES.max(budget / 8) {
                 break;
             }
         }
@@ -234,7 +244,8 @@ mod tests {
 
     #[test]
     fn batches_of_large_objects_end_early() {
-        let lengths: Vec<_> = split_into_batches(config_maps(5, BATCH_BYTES / 2)).map(|batch| batch.len()).collect();
+        let lengths: Vec<_> =
+            split_into_batches(config_maps(5, MIN_BATCH_BYTES / 2), 0).map(|batch| batch.len()).collect();
         assert_eq!(lengths, [2, 2, 1]);
     }
 

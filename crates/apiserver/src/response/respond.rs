@@ -31,6 +31,7 @@ pub async fn respond(
     resource: &Resource,
     format: &ResponseFormat,
     clock: &Arc<dyn Clock>,
+    list_budget: usize,
 ) -> Result<Response<Body>, Status> {
     let code = StatusCode::from_u16(output.code()).unwrap_or(StatusCode::OK);
     if format.representation == Representation::PartialObjectMetadata {
@@ -59,7 +60,7 @@ pub async fn respond(
             }
         }
         VerbOutput::List(page) if format.media == MediaType::Protobuf => {
-            let message = Box::pin(list::render_protobuf(resource, page, format)).await?;
+            let message = Box::pin(list::render_protobuf(resource, page, format, list_budget)).await?;
             if should_compress(message.size, format) {
                 return Ok(gzip_response(StatusCode::OK, message.pieces, format));
             }

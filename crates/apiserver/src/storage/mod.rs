@@ -66,9 +66,11 @@ impl Storage {
         drain: &CancellationToken,
     ) -> Self {
         let caches = Arc::new(Caches::new(clock));
+        let full = WindowLimits::default();
+        let window_limits = WindowLimits { max_bytes: config.scale_to_memory(full.max_bytes), ..full };
         Self {
             store,
-            kinds: Arc::new(Kinds::new(kinds, caches.clone(), encryptor, WindowLimits::default())),
+            kinds: Arc::new(Kinds::new(kinds, caches.clone(), encryptor, window_limits)),
             caches,
             custom_kinds: CustomKinds::default(),
             ranges: config.ranges,

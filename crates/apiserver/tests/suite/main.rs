@@ -29,6 +29,7 @@ mod limits;
 mod mutating_policies;
 mod node_streams;
 mod oidc;
+mod overload;
 mod panics;
 mod path_handlers;
 mod protobuf;

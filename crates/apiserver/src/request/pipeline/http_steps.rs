@@ -5,6 +5,7 @@ use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
 use crate::flowcontrol::Classification;
 use crate::listeners::peer::{CertificateExpiry, Peer};
 use crate::metrics::RequestLabels;
+use crate::overload::WritePermit;
 use crate::own_routes;
 use crate::path_handler::{PathHandler, PathResponse};
 use crate::registry::kinds::Resource;
@@ -207,18 +208,20 @@ pub(super) async fn authenticate_caller(
     Ok(Caller { user_agent: agent.to_owned(), term: 0, in_process: false, audit_details: details })
 }
 
-pub(super) async fn read_payload(
-    server: &ServerState,
+pub(super) async fn read_payload<'a>(
+    server: &'a ServerState,
+    resource: &Resource,
     headers: &HeaderMap,
     auth: &AuthorizedRequest,
     body: Body,
-) -> Result<RequestBody, Status> {
+) -> Result<(RequestBody, WritePermit<'a>), Status> {
     if !auth.verb.is_mutating() {
-        return Ok(RequestBody::default());
+        return Ok(Default::default());
     }
     let media = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let media = media.split(';').next().unwrap_or_default().trim().to_owned();
-    Ok(RequestBody { content_type: media, bytes: read_body(body, server.config.max_body_bytes).await? })
+    let (bytes, permit) = server.overload.admit(auth, resource, body).await?;
+    Ok((RequestBody { content_type: media, bytes }, permit))
 }
 
 /// Chooses the format of the response. Responses to clients on the same machine are not compressed, because compression

@@ -31,6 +31,7 @@ use crate::request::route::{Route, route};
 use crate::resource_metrics;
 use crate::response::body::Body;
 use crate::response::negotiate::MediaType;
+use crate::response::protobuf_list::reserve_memory;
 use crate::response::{VerbOutput, respond, websocket};
 use crate::state::ServerState;
 use crate::subresource;
@@ -129,6 +130,7 @@ pub(crate) async fn run_in_process(
     match route {
         Route::Extension(api) => Ok((send_request(&server.connections.aggregator, &api, &auth, payload).await?, None)),
         Route::Resource(resource) => {
+            server.overload.admit_in_process(&auth)?;
             let output = run_verb(server, &resource, auth, payload, record).await?;
             Ok((output, Some(resource)))
         }
@@ -157,9 +159,16 @@ async fn serve_resource(
     let is_websocket_watch = auth.verb == Verb::Watch && response_format.websocket;
     let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;
-    let payload = read_payload(server, &parts.headers, &auth, body).await?;
+    let (payload, _permit) = read_payload(server, resource, &parts.headers, &auth, body).await?;
+    let is_protobuf_list = auth.verb == Verb::List && response_format.media == MediaType::Protobuf;
+    let mut reservation = is_protobuf_list.then(|| server.overload.buffers.reservation(&auth.attributes.user.name));
     let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
-    let mut response = respond::respond(output, resource, &response_format, &server.clock).await?;
+    let list_budget = match (&output, &mut reservation) {
+        (VerbOutput::List(page), Some(reservation)) => reserve_memory(&page.items, &server.config, reservation),
+        _ => 0,
+    };
+    let response = respond::respond(output, resource, &response_format, &server.clock, list_budget).await?;
+    let mut response = response.map(|body| body.with_reservation(reservation));
     add_warnings(response.headers_mut(), &context.take_warnings());
     let Some(headers) = upgrade_headers else { return Ok(response) };
     let format = if response_format.media == MediaType::Protobuf { Format::Binary } else { Format::Text };

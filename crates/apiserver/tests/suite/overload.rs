@@ -1,0 +1,109 @@
+//! Tests the rejection of writes while memory or the disk cannot keep up.
+
+use bytes::Bytes;
+use futures::StreamExt;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use kybern_apiserver::{ResourceProbe, ResourceSample, Shortage};
+use kybern_json::{Value, json};
+use kybern_testkit::{Builder, TestServer, objects};
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+const HEALTHY: ResourceSample =
+    ResourceSample { available_memory: 90 << 20, own_memory: 0, disk_stall: Duration::ZERO };
+
+#[derive(Debug)]
+struct FakeProbe(Mutex<ResourceSample>);
+
+impl ResourceProbe for FakeProbe {
+    fn sample(&self) -> ResourceSample {
+        *self.0.lock()
+    }
+}
+
+impl FakeProbe {
+    async fn set(&self, sample: ResourceSample) {
+        *self.0.lock() = sample;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+}
+
+/// Starts a server with a reserve of 12 MiB, and 3 MiB of buffers per user.
+async fn start() -> (TestServer, Arc<FakeProbe>) {
+    let probe = Arc::new(FakeProbe(Mutex::new(HEALTHY)));
+    let builder = Builder::default().configure(|config| {
+        config.memory_limit = 96 << 20;
+        config.resource_probe = Some(probe.clone());
+    });
+    (builder.start().await, probe)
+}
+
+async fn create(server: &TestServer, user: &str, size: usize) -> u16 {
+    let object = json!({"metadata": {"generateName": "x"}, "data": {"k": "x".repeat(size)}});
+    server.call_as(user, "POST", CONFIG_MAPS, &object).await.code
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shortage_spares_reads_deletions_and_leases() {
+    for (sample, shortage, patch_code) in [
+        (ResourceSample { available_memory: 10 << 20, ..HEALTHY }, Shortage::Memory, 200),
+        (ResourceSample { available_memory: 1 << 20, ..HEALTHY }, Shortage::Memory, 429),
+        (ResourceSample { disk_stall: Duration::from_secs(6), ..HEALTHY }, Shortage::Disk, 429),
+    ] {
+        let (server, probe) = start().await;
+        for path in [CONFIG_MAPS, LEASES] {
+            assert_eq!(server.call("POST", path, &json!({"metadata": {"name": "a"}})).await.code, 201);
+        }
+        probe.set(sample).await;
+        let rejected = server.call("POST", CONFIG_MAPS, &objects::config_map("b", "")).await;
+        assert_eq!((rejected.code, rejected.headers.contains_key("retry-after")), (429, true));
+        let label = json!({"metadata": {"labels": {"a": "b"}}});
+        for (method, path, body, code) in [
+            ("PATCH", CONFIG_MAPS, &label, patch_code),
+            ("PATCH", LEASES, &label, 200),
+            ("GET", CONFIG_MAPS, &Value::Null, 200),
+            ("DELETE", CONFIG_MAPS, &Value::Null, 200),
+        ] {
+            assert_eq!(server.call(method, &format!("{path}/a"), body).await.code, code, "{method} {path} {sample:?}");
+        }
+        probe.set(HEALTHY).await;
+        assert_eq!(create(&server, "admin", 1).await, 201);
+        assert_eq!(server.server.recent_shortages()[0].0, shortage);
+        tokio::time::sleep(Duration::from_mins(10)).await;
+        assert!(server.server.recent_shortages().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_server_that_uses_the_memory_itself_announces_a_shortage() {
+    let (server, probe) = start().await;
+    server.server.start_maintenance();
+    for (own_memory, code) in [(1 << 20, 201), (80 << 20, 429)] {
+        probe.set(ResourceSample { available_memory: 0, own_memory, ..HEALTHY }).await;
+        // Now the server knows of the shortage only from the Lease, like the other servers.
+        probe.set(HEALTHY).await;
+        assert_eq!(create(&server, "admin", 1).await, code);
+    }
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert_eq!(create(&server, "admin", 1).await, 201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_upload_blocks_only_the_large_writes_of_its_user() {
+    let (server, _) = start().await;
+    let frames = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(vec![b' '; 3 << 20])))]);
+    let request = http::Request::post(CONFIG_MAPS).header("authorization", "Bearer jane");
+    let request = request.body(StreamBody::new(frames.chain(futures::stream::pending()).boxed())).unwrap();
+    let mut upload = server.server.handle(request);
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut upload).await.is_err());
+    for (user, size, code) in [("jane", 100_000, 429), ("jane", 100, 201), ("admin", 100_000, 201)] {
+        assert_eq!(create(&server, user, size).await, code, "{user} {size}");
+    }
+    drop(upload);
+    assert_eq!(create(&server, "jane", 100_000).await, 201);
+}
