@@ -173,7 +173,7 @@ impl Helm {
             command.env(format!("HELM_{variable}_HOME"), self.home.join(directory));
         }
         command.envs(kybern_client::http::proxy::child_environment());
-        process::run(command, TIMEOUT).await
+        process::run_expendable(command, TIMEOUT).await
     }
 }
 

@@ -1,7 +1,9 @@
 //! Runs other programs.
 
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::Signal;
 use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -17,11 +19,24 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// # Errors
 /// Fails if the program is not installed, takes longer than `timeout`, or exits with an error. In the last case, the
 /// message is the last line of its standard error.
-pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
+pub async fn run(command: Command, timeout: Duration) -> Result<Vec<u8>> {
+    run_with(command, timeout, |_| {}).await
+}
+
+/// Like [`run`], but the kernel kills the program first if memory runs out. Otherwise, the program would inherit a
+/// server's protection.
+///
+/// # Errors
+/// Fails like [`run`].
+pub async fn run_expendable(command: Command, timeout: Duration) -> Result<Vec<u8>> {
+    run_with(command, timeout, |pid| drop(std::fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"))).await
+}
+
+async fn run_with(mut command: Command, timeout: Duration, on_start: fn(u32)) -> Result<Vec<u8>> {
     let name = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = match tokio::time::timeout(timeout, output_once_executable(&mut command)).await {
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let output = match tokio::time::timeout(timeout, output_once_executable(&mut command, on_start)).await {
         Err(_) => bail!("{name} did not finish within {} minutes", timeout.as_secs().div_ceil(60)),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
             bail!("{name} is not installed on this machine; install it")
@@ -31,6 +46,9 @@ pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
     if output.status.success() {
         return Ok(output.stdout);
     }
+    if output.status.signal() == Some(Signal::SIGKILL as i32) {
+        bail!("{name} was killed; check whether the machine ran out of memory");
+    }
     bail!("{name}: {}", last_line(&String::from_utf8_lossy(&output.stderr)))
 }
 
@@ -38,11 +56,15 @@ pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
 ///
 /// This can happen just after Kybern has installed the program: a child process that another thread started during the
 /// installation holds a copy of the file descriptor until it calls `exec`.
-async fn output_once_executable(command: &mut Command) -> std::io::Result<Output> {
+async fn output_once_executable(command: &mut Command, on_start: fn(u32)) -> std::io::Result<Output> {
     loop {
-        match command.output().await {
+        match command.spawn() {
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => tokio::time::sleep(BUSY_RETRY_DELAY).await,
-            result => return result,
+            result => {
+                let child = result?;
+                child.id().into_iter().for_each(on_start);
+                return child.wait_with_output().await;
+            }
         }
     }
 }
@@ -67,6 +89,15 @@ mod tests {
         // `join!` polls the first future first, so the first attempt happens while the file is open.
         let (result, ()) = tokio::join!(run(Command::new(&program), Duration::from_secs(600)), async { drop(writer) });
         result.unwrap();
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_expendable_program_is_the_first_to_be_killed() {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "until grep -qx 1000 /proc/$$/oom_score_adj; do sleep 0.1; done; kill -9 $$"]);
+        let error = run_expendable(command, Duration::from_secs(60)).await.unwrap_err();
+        assert!(error.to_string().starts_with("sh was killed"), "{error}");
     }
 
     #[tokio::test]
