@@ -52,7 +52,7 @@ fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
 }
 
 fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
-    let ServerState { entry, problem, upgrade_failure, clock_offset_ms } = server;
+    let ServerState { entry, problem, upgrade_failure, reported, clock_offset_ms } = server;
     let subject = format!("server {}", entry.name);
     let mut problems = Vec::new();
     let mut add = |cause: &str, remedy: &str| problems.push(Problem::new(subject.clone(), cause, remedy));
@@ -79,6 +79,7 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
         }
         _ => {}
     }
+    reported.iter().for_each(|reported| add(&reported.cause, &reported.remedy));
     if entry.log.ends_with(INCOMPLETE_LOG) {
         add(
             "has a log that is too short for a server that is down",
@@ -130,7 +131,9 @@ mod tests {
             ServerState { entry, ..b.clone() }
         };
         let incomplete = ServerEntry { log: "9 of 9 MiB, incomplete".into(), ..server("w", MemberRole::Witness).entry };
+        let reported = vec![kybern_upgrade::HostProblem { cause: "is slow".into(), remedy: "wait".into() }];
         for (other, expected) in [
+            (ServerState { reported, ..b.clone() }, "server b is slow; wait"),
             (with_disk("full"), "server b has no free disk space"),
             (with_disk("damaged"), "server b has damaged data"),
             (server("b", MemberRole::Learner), "server b has not caught up"),

@@ -11,7 +11,7 @@ use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_json::Value;
 use kybern_manifests::record::ManifestRecord;
-use kybern_upgrade::{HostAction, HostRequest, HostStatus};
+use kybern_upgrade::{HostAction, HostProblem, HostRequest, HostStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ pub struct ServerState {
     pub problem: String,
     /// The reason why its last upgrade failed, or an empty string.
     pub upgrade_failure: String,
+    /// The problems that it reports itself, such as a shortage of memory.
+    pub reported: Vec<HostProblem>,
     /// Milliseconds by which its clock is ahead of this machine's, if that is known.
     pub clock_offset_ms: Option<i64>,
 }
@@ -258,7 +260,7 @@ async fn load_server(connection: &HttpConfig, urls: Vec<String>, entry: ServerEn
     }
     match query_server(connection, urls).await {
         Ok((status, clock_offset_ms, problem)) => {
-            ServerState { entry, problem, upgrade_failure: status.failure, clock_offset_ms }
+            ServerState { entry, problem, upgrade_failure: status.failure, reported: status.problems, clock_offset_ms }
         }
         Err(error) => ServerState { entry, problem: describe_no_response(&error), ..ServerState::default() },
     }

@@ -21,6 +21,7 @@ mod own_routes_test;
 mod process_metrics;
 mod reload;
 mod request_metrics;
+mod resources;
 pub mod server;
 mod signer;
 pub mod snapshots;

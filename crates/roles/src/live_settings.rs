@@ -121,12 +121,14 @@ pub(super) async fn run_snapshots(
 ) {
     while !stop.is_cancelled() {
         let config = settings.borrow_and_update().clone();
+        source.failures.lock().clear();
         let cancel = stop.child_token();
         let task = config.map(|config| {
             let (source, api, last_snapshot_time) = (source.clone(), api.clone(), last_snapshot_time.clone());
             super::supervise::spawn("snapshots", &cancel, move |cancel| {
                 let scheduler =
                     SnapshotScheduler::new(source.clone(), api.clone(), config.clone(), last_snapshot_time.clone());
+                source.record("schedule snapshots", scheduler.is_err());
                 async move {
                     match scheduler {
                         Ok(scheduler) => scheduler.run(cancel).await,

@@ -8,6 +8,7 @@ use super::leader_tasks::{LeaderMetrics, LeaderTasks};
 use super::live_settings::{LiveSettings, SettingsUpdater, run_snapshots};
 use super::members::{self, ServersHandler};
 use super::overview::{self, OverviewHandler};
+use super::resources::{MachineProbe, Memory};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
 use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
@@ -181,6 +182,7 @@ impl Server {
             store: Arc::downgrade(&store),
             clock,
             server: config.name.clone(),
+            failures: parking_lot::Mutex::default(),
         });
         let observability =
             Observability { metrics, audit: audit.to_audit(), checks, flags: live_settings.flags.clone() };
@@ -207,6 +209,7 @@ impl Server {
         let peers = Arc::new(grpc_peers(&cert_manager, &api, store.id())?);
         api.nodes().set_peers(peers.clone());
         upgrade_handler.set_nodes(api.nodes().clone());
+        upgrade_handler.set_problem_sources(api.downgrade(), source.clone());
         let transport: Arc<dyn Transport> = Arc::new(api.loopback_transport());
         join_handler.set_api(&transport);
         overview_handler.set_api(&api);
@@ -474,6 +477,10 @@ fn api_server(
     cert_manager.set_authenticator(authentication.x509.clone());
     let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
     settings.member_id = store.id();
+    let memory = Memory::detect();
+    tracing::info!("sizing caches for {} MiB of memory", memory.limit >> 20);
+    settings.memory_limit = memory.limit;
+    settings.resource_probe = Some(Arc::new(MachineProbe { memory, store: Arc::downgrade(store) }));
     if !config.disabled_components.contains(&Component::Ingress) {
         settings.system_objects.push(bootstrap::ingress_account());
     }

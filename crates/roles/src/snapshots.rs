@@ -22,8 +22,11 @@ use kybern_client::transport::Transport;
 use kybern_config::SnapshotConfig;
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::{Error as StoreError, Store};
+use kybern_upgrade::HostProblem;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -50,9 +53,27 @@ pub(super) struct SnapshotSource {
     pub(super) clock: SystemClock,
     /// The server's name.
     pub(super) server: String,
+    /// The steps of scheduled snapshots whose last attempt has failed.
+    pub(super) failures: Mutex<BTreeSet<String>>,
 }
 
 impl SnapshotSource {
+    /// Returns the failures of scheduled snapshots. Their errors are only logged, because they may quote a bucket.
+    pub(super) fn problems(&self) -> Vec<HostProblem> {
+        let remedy = "see `journalctl -u kybern-server` there";
+        let problem = |step: &String| HostProblem { cause: format!("cannot {step}"), remedy: remedy.to_owned() };
+        self.failures.lock().iter().map(problem).collect()
+    }
+
+    /// Records the outcome of a step of scheduled snapshots.
+    pub(super) fn record(&self, step: &str, has_failed: bool) {
+        if has_failed {
+            self.failures.lock().insert(step.to_owned());
+        } else {
+            self.failures.lock().remove(step);
+        }
+    }
+
     /// Returns the content of a snapshot file with all objects that were written before the call.
     async fn create(&self, key: &FileKey) -> Result<EncodedSnapshot> {
         let store = self.store.upgrade().ok_or(StoreError::Stopped)?;
@@ -190,6 +211,7 @@ impl SnapshotScheduler {
             if stop.is_cancelled() {
                 return;
             }
+            self.source.record("save its scheduled snapshot", result.is_err());
             not_before = Instant::now() + if result.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
             match result {
                 Ok(()) => self.targets.iter().for_each(|(_, saved)| saved.notify_one()),
@@ -216,8 +238,12 @@ impl SnapshotScheduler {
 
     /// Copies the latest existing snapshot to a target, and then each new one as it is saved.
     async fn keep_in_sync(&self, target: &Target, snapshot_saved: &Notify) {
+        let is_bucket = self.config.s3.is_some() && std::ptr::eq(target, &self.targets[0].0);
+        let step = format!("copy its scheduled snapshot to {}", if is_bucket { "S3" } else { "the backup target" });
         loop {
-            match self.upload_last_snapshot(target).await {
+            let result = self.upload_last_snapshot(target).await;
+            self.source.record(&step, result.is_err());
+            match result {
                 Ok(()) => snapshot_saved.notified().await,
                 Err(error) => {
                     tracing::warn!(

@@ -1,14 +1,16 @@
 //! Handles requests from `kybern upgrade` on a server. They may target the server itself, a node, or the witness.
 
+use crate::resources;
+use crate::snapshots::SnapshotSource;
 use bytes::Bytes;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
 use kybern_apiserver::nodes::Nodes;
-use kybern_apiserver::{PathHandler, PathResponse};
+use kybern_apiserver::{PathHandler, PathResponse, WeakApiServer};
 use kybern_node_agent::stream::{HOST_PATH, HostHandler};
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::{MessageError, MessageHandler};
-use kybern_upgrade::{HostAction, HostRequest, HostUpgrader, decode};
+use kybern_upgrade::{HostAction, HostRequest, HostStatus, HostUpgrader, decode};
 use kybern_wire::node::Http;
 use kybern_wire::node::open::StreamTarget;
 use std::sync::{Arc, OnceLock, Weak};
@@ -20,17 +22,35 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 pub(super) struct UpgradeHandler {
     upgrader: HostUpgrader,
     nodes: OnceLock<Arc<Nodes>>,
+    problem_sources: OnceLock<(WeakApiServer, Arc<SnapshotSource>)>,
 }
 
 impl UpgradeHandler {
     pub(super) fn new(upgrader: HostUpgrader) -> Self {
-        Self { upgrader, nodes: OnceLock::new() }
+        Self { upgrader, nodes: OnceLock::new(), problem_sources: OnceLock::new() }
     }
 
     /// Sets the API server's connections to nodes. They cannot be passed to `new`, because the API server is created
     /// after its handlers.
     pub(super) fn set_nodes(&self, nodes: Arc<Nodes>) {
         self.nodes.set(nodes).ok();
+    }
+
+    /// Sets the components whose problems the server reports to `kybern doctor`.
+    pub(super) fn set_problem_sources(&self, api: WeakApiServer, snapshots: Arc<SnapshotSource>) {
+        self.problem_sources.set((api, snapshots)).ok();
+    }
+
+    /// Responds to a request for this server's health.
+    async fn health(&self, body: Bytes) -> Result<Bytes, Status> {
+        let response = self.upgrader.handle(body).await?;
+        let mut status: HostStatus = kybern_json::from_slice(&response).map_err(|e| Status::internal(e.to_string()))?;
+        if let Some((api, snapshots)) = self.problem_sources.get() {
+            let shortages = api.upgrade().map(|api| api.recent_shortages()).unwrap_or_default();
+            status.problems.extend(shortages.into_iter().filter_map(|(cause, age)| resources::explain(cause, age)));
+            status.problems.extend(snapshots.problems());
+        }
+        kybern_json::to_vec(&status).map(Bytes::from).map_err(|e| Status::internal(e.to_string()))
     }
 
     async fn forward_to_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
@@ -49,8 +69,10 @@ impl UpgradeHandler {
 #[async_trait::async_trait]
 impl PathHandler for UpgradeHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
-        match decode_request(user, &body, "server")?.node {
+        let request = decode_request(user, &body, "server")?;
+        match request.node {
             Some(node) => self.forward_to_node(&node, body).await,
+            None if matches!(request.action, HostAction::Health) => self.health(body).await,
             None => self.upgrader.handle(body).await,
         }
         .map(PathResponse::Json)

@@ -100,6 +100,18 @@ pub struct HostStatus {
     /// Start time of the running program on the host's clock, as Unix time in seconds. Older versions report 0.
     #[serde(rename = "started")]
     pub start_time: i64,
+    /// The problems that a server has noticed itself. Only the response to [`HostAction::Health`] has them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<HostProblem>,
+}
+
+/// A problem that a host reports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostProblem {
+    /// The problem, worded to follow the host's name.
+    pub cause: String,
+    /// The remedy for the problem.
+    pub remedy: String,
 }
 
 /// The SHA-256 hash of a file in hexadecimal.

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 use kybern_api::environment::SystemClock;
 use kybern_api::net::IpFamily;
+use kybern_apiserver::scale_to_memory;
 use kybern_authn::join::JoinToken;
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::tls;
@@ -225,6 +226,7 @@ fn store_config(
         advertise.meta.insert(API_ADDRESS_KEY.to_owned(), SocketAddr::new(config.address, config.api_port).to_string());
         node::LogLimits::default()
     };
+    let (memory, retention) = (crate::resources::Memory::detect().limit, kybern_raftstore::Retention::default());
     Ok(node::Config {
         data_dir: store_dir(config),
         cluster: membership.cluster_id.clone(),
@@ -234,11 +236,12 @@ fn store_config(
         tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),
         tls_client: Arc::new(tls::client(trust, Some(identity))?),
         timing: config.election_timing,
-        retention: kybern_raftstore::Retention::default(),
+        retention: kybern_raftstore::Retention { bytes: scale_to_memory(retention.bytes, memory), ..retention },
         log,
         reserve: kybern_raftstore::DiskReserve::default(),
         disk_probe: Arc::new(kybern_raftstore::disk_usage),
-        write_buffer_bytes: kybern_raftstore::WRITE_BUFFER_BYTES,
+        // A smaller buffer causes more writes to the disk, so it shrinks less than the caches.
+        write_buffer_bytes: (memory / 64).clamp(4 << 20, kybern_raftstore::WRITE_BUFFER_BYTES),
         lease_prefixes: kybern_apiserver::lease_prefixes(),
     })
 }

@@ -1,0 +1,175 @@
+//! Measures the memory that this server really has: the machine's, or less if one of its cgroups has a limit.
+
+use kybern_apiserver::{ResourceProbe, ResourceSample, Shortage};
+use kybern_raftstore::node::RaftStore;
+use kybern_upgrade::HostProblem;
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+use std::time::Duration;
+
+/// The names that differ between the two versions of cgroups.
+#[derive(Debug)]
+struct CgroupFiles {
+    mount: &'static str,
+    limits: &'static [&'static str],
+    usage: &'static str,
+    /// The entries of `memory.stat` that count as used, although the kernel can free them.
+    reclaimable: &'static [&'static str],
+}
+
+const V1: CgroupFiles = CgroupFiles {
+    mount: "sys/fs/cgroup/memory",
+    limits: &["memory.limit_in_bytes"],
+    usage: "memory.usage_in_bytes",
+    reclaimable: &["total_active_file", "total_inactive_file"],
+};
+const V2: CgroupFiles = CgroupFiles {
+    mount: "sys/fs/cgroup",
+    limits: &["memory.max", "memory.high"],
+    usage: "memory.current",
+    reclaimable: &["active_file", "inactive_file", "slab_reclaimable"],
+};
+
+impl CgroupFiles {
+    fn limit(&self, cgroup: &Path) -> Option<usize> {
+        self.limits.iter().filter_map(|file| read(cgroup, file).trim().parse().ok()).min()
+    }
+
+    fn available(&self, cgroup: &Path) -> Option<usize> {
+        let usage: usize = read(cgroup, self.usage).trim().parse().ok()?;
+        let stat = read(cgroup, "memory.stat");
+        let reclaimable: usize = self.reclaimable.iter().filter_map(|name| field(&stat, name)).sum();
+        Some(self.limit(cgroup)?.saturating_sub(usage.saturating_sub(reclaimable)))
+    }
+}
+
+/// The memory of this process's machine and cgroups. An amount that cannot be read counts as unlimited.
+#[derive(Debug)]
+pub(super) struct Memory {
+    root: PathBuf,
+    files: &'static CgroupFiles,
+    /// The cgroups, from the process's own upwards, whose limit is below the machine's memory.
+    limited_cgroups: Vec<PathBuf>,
+    /// The lowest limit, in bytes.
+    pub(super) limit: usize,
+}
+
+impl Memory {
+    pub(super) fn detect() -> Self {
+        Self::detect_in(Path::new("/"))
+    }
+
+    fn detect_in(root: &Path) -> Self {
+        let total = field(&read(root, "proc/meminfo"), "MemTotal:").map_or(usize::MAX, |kib| kib << 10);
+        let cgroups = read(root, "proc/self/cgroup");
+        let own_path = |marker: &str| cgroups.lines().find_map(|line| Some(line.split_once(marker)?.1));
+        let (files, path): (&'static CgroupFiles, _) = match own_path(":memory:/") {
+            Some(path) => (&V1, path),
+            None => (&V2, own_path("0::/").unwrap_or_default()),
+        };
+        // The last ancestor is the mount itself, which in a container is the container's cgroup.
+        let ancestors = Path::new(path).ancestors().map(|path| root.join(files.mount).join(path));
+        let limited_cgroups: Vec<PathBuf> =
+            ancestors.filter(|cgroup| files.limit(cgroup).is_some_and(|limit| limit < total)).collect();
+        let limit = limited_cgroups.iter().filter_map(|cgroup| files.limit(cgroup)).fold(total, usize::min);
+        Self { root: root.to_owned(), files, limited_cgroups, limit }
+    }
+
+    fn available(&self) -> usize {
+        let meminfo = read(&self.root, "proc/meminfo");
+        let swap = field(&meminfo, "SwapFree:").unwrap_or(0);
+        let on_machine = field(&meminfo, "MemAvailable:").map_or(usize::MAX, |kib| (kib + swap) << 10);
+        self.limited_cgroups.iter().filter_map(|cgroup| self.files.available(cgroup)).fold(on_machine, usize::min)
+    }
+}
+
+fn read(dir: &Path, file: &str) -> String {
+    std::fs::read_to_string(dir.join(file)).unwrap_or_default()
+}
+
+/// Returns the number on the line whose first word is `name`.
+fn field(text: &str, name: &str) -> Option<usize> {
+    let line = text.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+/// Reads the state of the memory and the store's disk for the API server.
+#[derive(Debug)]
+pub(super) struct MachineProbe {
+    pub(super) memory: Memory,
+    pub(super) store: Weak<RaftStore>,
+}
+
+impl ResourceProbe for MachineProbe {
+    fn sample(&self) -> ResourceSample {
+        ResourceSample {
+            available_memory: self.memory.available(),
+            own_memory: field(&read(&self.memory.root, "proc/self/status"), "RssAnon:").unwrap_or(0) << 10,
+            disk_stall: self.store.upgrade().map(|store| store.disk_stall()).unwrap_or_default(),
+        }
+    }
+}
+
+/// Explains a shortage that was last seen `age` ago.
+pub(super) fn explain(shortage: Shortage, age: Duration) -> Option<HostProblem> {
+    let (cause, remedy) = match shortage {
+        Shortage::Memory => ("it was short of memory", "delete large objects, move pods elsewhere, or add memory"),
+        Shortage::Disk => ("its disk had stalled", "check `dmesg` there, or move its data directory to a faster disk"),
+        Shortage::Backlog => (
+            "large ones arrived faster than its disk and memory could take them",
+            "find the client in the audit log, or give the server a faster disk or more memory",
+        ),
+        // The server that is short of memory reports it.
+        Shortage::ClusterMemory => return None,
+    };
+    let cause = format!("rejected writes {} s ago, because {cause}", age.as_secs());
+    Some(HostProblem { cause, remedy: remedy.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit_and_available(own_cgroups: &str, cgroup_files: &[(&str, &str)]) -> (usize, usize) {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: PathBuf, text: &str| {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        write(root.path().join("proc/meminfo"), "MemTotal:  8 kB\nMemAvailable:  3 kB\nSwapFree:  1 kB\n");
+        write(root.path().join("proc/self/cgroup"), own_cgroups);
+        cgroup_files.iter().for_each(|(path, text)| write(root.path().join(V2.mount).join(path), text));
+        let memory = Memory::detect_in(root.path());
+        (memory.limit, memory.available())
+    }
+
+    #[test]
+    fn without_a_limit_the_machine_counts() {
+        assert_eq!(limit_and_available("0::/a\n", &[("a/memory.max", "max\n")]), (8192, 4096));
+        let unknown = Memory::detect_in(Path::new("/nonexistent"));
+        assert_eq!((unknown.limit, unknown.available()), (usize::MAX, usize::MAX));
+    }
+
+    #[test]
+    fn the_fullest_cgroup_counts_without_its_page_cache() {
+        let files = [
+            ("a/b/memory.max", "max\n"),
+            ("a/b/memory.high", "500\n"),
+            ("a/b/memory.current", "100\n"),
+            ("a/memory.max", "1000\n"),
+            ("a/memory.current", "990\n"),
+            ("a/memory.stat", "shmem 400\ninactive_file 100\nactive_file 50\nslab_reclaimable 5\n"),
+        ];
+        assert_eq!(limit_and_available("0::/a/b\n", &files), (500, 165));
+    }
+
+    #[test]
+    fn a_container_with_cgroup_v1_finds_its_limit_at_the_mount() {
+        let files = [
+            ("memory/memory.limit_in_bytes", "1000\n"),
+            ("memory/memory.usage_in_bytes", "900\n"),
+            ("memory/memory.stat", "inactive_file 1\ntotal_inactive_file 200\n"),
+        ];
+        assert_eq!(limit_and_available("4:memory:/docker/1\n0::/\n", &files), (1000, 300));
+    }
+}
