@@ -106,7 +106,7 @@ enum Task {
         name: String,
         #[command(flatten)]
         options: soak::SoakOptions,
-        /// Kybern program for `scale`, such as an earlier release [default: the one that cargo has built]
+        /// Kybern program for `scale` and `small`, such as an earlier release [default: the one that cargo has built]
         #[arg(long, value_name = "PATH")]
         program: Option<PathBuf>,
     },
@@ -163,7 +163,10 @@ fn main() -> anyhow::Result<()> {
         Task::Compare(args) => compare::run(args),
         Task::Soak { name, options, program } => {
             if let Some(program) = program {
-                anyhow::ensure!(name == "scale", "--program: only the test `scale` can run another program");
+                anyhow::ensure!(
+                    ["scale", "small"].contains(&name.as_str()),
+                    "--program: only `scale` and `small` can run another program"
+                );
                 bench::set_program(&program)?;
             }
             soak::run(&name, options)

@@ -74,7 +74,8 @@ impl ApiClient {
         Self { tls: Arc::new(tls), authorization: Some(format!("Bearer {token}")), ..self.clone() }
     }
 
-    fn from_kubeconfig(kubeconfig: &Path, servers: Vec<String>) -> Result<Self> {
+    /// Returns a client for the servers at these addresses, with the certificates in a kubeconfig.
+    pub(crate) fn from_kubeconfig(kubeconfig: &Path, servers: Vec<String>) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig)?;
         let decode_field = |key: &str| -> Result<Vec<u8>> {
             let line = text

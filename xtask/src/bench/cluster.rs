@@ -26,7 +26,7 @@ pub(crate) fn set_program(path: &Path) -> Result<()> {
 }
 
 /// Returns the Kybern program to measure.
-pub(super) fn program() -> Result<PathBuf> {
+pub(crate) fn program() -> Result<PathBuf> {
     PROGRAM.get().cloned().map_or_else(|| built_program("kybern"), Ok)
 }
 

@@ -8,7 +8,7 @@ mod control_plane;
 mod envtest;
 mod etcd;
 mod event_counter;
-mod extend;
+pub(crate) mod extend;
 mod large_requests;
 mod lists;
 mod load;

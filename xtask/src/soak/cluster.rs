@@ -1,6 +1,5 @@
 //! The dev cluster on which a soak test runs. It is deleted when the value is dropped.
 
-use crate::programs::built_program;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -11,13 +10,13 @@ use std::time::{Duration, Instant};
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) struct Cluster {
-    name: &'static str,
-    program: PathBuf,
-    kubeconfig: String,
+    pub(super) name: &'static str,
+    pub(super) program: PathBuf,
+    pub(super) kubeconfig: String,
     /// The offset applied to the servers' clocks, or empty for no offset.
     clock_offset: String,
     /// The arguments of `kybern dev create`.
-    create_args: Vec<String>,
+    pub(super) create_args: Vec<String>,
 }
 
 /// The configuration of a cluster.
@@ -37,7 +36,7 @@ pub(super) struct ClusterConfig {
 impl ClusterConfig {
     /// Returns a configuration with one server and one node that run the regular program.
     pub(super) fn new(name: &'static str) -> Result<Self> {
-        let program = built_program("kybern")?;
+        let program = crate::bench::cluster::program()?;
         Ok(Self { name, program, clock_offset: String::new(), servers: 1, nodes: 1, extra_create_args: &[] })
     }
 }
@@ -50,17 +49,29 @@ impl Cluster {
 
     /// Creates a cluster with this configuration.
     pub(super) fn create_with(config: ClusterConfig) -> Result<Self> {
+        let mut cluster = Self::define(config)?;
+        cluster.start_new()?;
+        Ok(cluster)
+    }
+
+    /// Deletes any earlier cluster with the same name, and returns one that has not started yet.
+    pub(super) fn define(config: ClusterConfig) -> Result<Self> {
         let ClusterConfig { name, program, clock_offset, servers, nodes, extra_create_args } = config;
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let create = ["dev", "create", "--servers", &servers, "--nodes", &nodes];
         let create_args = [&create[..], extra_create_args].concat().into_iter().map(str::to_owned).collect();
-        let mut cluster = Self { name, program, kubeconfig: String::new(), clock_offset, create_args };
+        let cluster = Self { name, program, kubeconfig: String::new(), clock_offset, create_args };
         cluster.kybern(&["dev", "delete"])?;
-        cluster.start()?;
-        let image = Command::new("deploy/web-image.sh").output().context("deploy/web-image.sh")?;
-        cluster.kybern(&["image", "import", String::from_utf8_lossy(&image.stdout).trim()])?;
-        cluster.kubeconfig = cluster.kybern(&["dev", "kubeconfig"])?.trim().to_owned();
         Ok(cluster)
+    }
+
+    /// Starts the cluster for the first time, and imports the test image.
+    pub(super) fn start_new(&mut self) -> Result<()> {
+        self.start()?;
+        let image = Command::new("deploy/web-image.sh").output().context("deploy/web-image.sh")?;
+        self.kybern(&["image", "import", String::from_utf8_lossy(&image.stdout).trim()])?;
+        self.kubeconfig = self.kybern(&["dev", "kubeconfig"])?.trim().to_owned();
+        Ok(())
     }
 
     /// Runs a `kybern` command on this cluster and returns its output.
@@ -106,10 +117,21 @@ impl Cluster {
 
     /// Returns the process ID of a host's program.
     pub(super) fn process_id(&self, host: &str) -> Result<u32> {
-        let clusters = command_stdout(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
-        let line = find_host_line(&clusters, self.name, host).with_context(|| format!("no {host}"))?;
+        let line = self.host_line(host)?;
         let pid = line.split_whitespace().last().unwrap_or_default();
         pid.parse().with_context(|| format!("{host} is not running: {line}"))
+    }
+
+    /// Returns the IP address of a host.
+    pub(super) fn address(&self, host: &str) -> Result<String> {
+        let line = self.host_line(host)?;
+        let address = line.split_whitespace().find(|word| word.parse::<std::net::IpAddr>().is_ok());
+        address.map(str::to_owned).with_context(|| format!("{host} has no address: {line}"))
+    }
+
+    fn host_line(&self, host: &str) -> Result<String> {
+        let clusters = command_stdout(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
+        find_host_line(&clusters, self.name, host).map(str::to_owned).with_context(|| format!("no {host}"))
     }
 
     /// Sets the environment variables through which a test finds the cluster.

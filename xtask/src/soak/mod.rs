@@ -13,6 +13,7 @@ mod pods;
 mod power_off;
 mod scale;
 mod service_rules;
+mod small;
 mod store;
 mod updown;
 mod volumes;
@@ -89,7 +90,7 @@ const SOAK_TESTS: &[SoakTest] = &[
 /// Options for the tests that inject faults.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct SoakOptions {
-    /// How many minutes `store`, `simulation` and `chaos` run
+    /// How many minutes `store`, `simulation`, `chaos` and each case of `small` run
     #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// The seed for the random faults; a test with several runs starts with this seed [default: different each time]
@@ -101,6 +102,12 @@ pub(crate) struct SoakOptions {
     /// Confine the servers of `scale` to one core
     #[arg(long)]
     one_core: bool,
+    /// Run only the case of `small` with this many servers [default: both, one after the other]
+    #[arg(long)]
+    servers: Option<small::BoardCount>,
+    /// The core on which the cluster of `small` runs
+    #[arg(long, default_value_t = 0)]
+    core: usize,
 }
 
 impl SoakOptions {
@@ -149,6 +156,11 @@ const FAULT_TESTS: &[FaultTest] = &[
         name: "scale",
         about: "150,000 pods stay while leaders and then all servers are killed (--nodes, --one-core; 10 minutes)",
         run: scale::run,
+    },
+    FaultTest {
+        name: "small",
+        about: "30 pods on boards with 512 MiB, one core and a slow disk that stalls (--minutes, --servers, --core)",
+        run: small::run,
     },
 ];
 

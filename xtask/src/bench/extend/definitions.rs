@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 /// The API path of the CustomResourceDefinition collection.
-pub(super) const DEFINITIONS_PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(crate) const DEFINITIONS_PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The media type for server-side apply.
 pub(super) const APPLY_MEDIA_TYPE: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
@@ -30,20 +30,20 @@ const WORDS: &str = "\
     ignored required supported created deleted changed";
 
 /// Generates definitions deterministically.
-pub(super) struct Generator {
+pub(crate) struct Generator {
     component: Value,
     status: Value,
 }
 
 impl Generator {
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let [component, status] = parse_documents(include_str!("component.yaml"))?;
         Ok(Self { component, status })
     }
 
     /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
     /// every third one has CEL rules.
-    pub(super) fn definition(&self, number: usize) -> Value {
+    pub(crate) fn definition(&self, number: usize) -> Value {
         let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let schema_size = DEFINITION_SIZE / version_names.len();
@@ -99,12 +99,12 @@ impl Generator {
 }
 
 /// Returns the name of a generated definition.
-pub(super) fn name(number: usize) -> String {
+pub(crate) fn name(number: usize) -> String {
     format!("{}.{}", plural(number), group(number))
 }
 
 /// Returns the API path that lists the custom resources for a generated definition.
-pub(super) fn objects_path(number: usize) -> String {
+pub(crate) fn objects_path(number: usize) -> String {
     format!("/apis/{}/v1/{}", group(number), plural(number))
 }
 

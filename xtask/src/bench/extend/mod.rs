@@ -3,7 +3,7 @@
 //! medians of [`RUNS`] runs.
 
 mod admission;
-mod definitions;
+pub(crate) mod definitions;
 mod latency;
 mod objects;
 mod openapi;
