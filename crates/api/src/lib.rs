@@ -49,3 +49,5 @@ pub mod tree;
 pub mod validate;
 pub mod wireguard;
 pub mod zpages;
+
+pub use kybern_packed::ShrinkIfSparse;

@@ -16,11 +16,15 @@ use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 /// Maximum length of a token in bytes.
 const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 /// Maximum number of cached tokens.
 const CACHE_LIMIT: usize = 32_768;
+/// Seconds after which the next new token clears the cache. Pods replace their tokens about this often, and the old
+/// ones may stay valid for much longer.
+const CACHE_LIFETIME: u64 = 3_600;
 /// Maximum difference between this server's clock and the clock of the server that issued a token, in seconds.
 const CLOCK_SKEW: i64 = 60;
 /// How long a token stays valid after a bound object's deletion timestamp, in seconds, so that a terminating pod can
@@ -34,6 +38,8 @@ pub struct ServiceAccountAuthenticator {
     /// The tokens whose signatures have been verified. Keyed by the token's SHA-256, so that the map contains no usable
     /// token.
     verified_tokens: RwLock<HashMap<[u8; 32], Arc<VerifiedToken>>>,
+    /// The Unix time at which the cache last reached its lifetime.
+    cache_cleared_at: AtomicI64,
 }
 
 struct IssuerKeys {
@@ -90,7 +96,11 @@ impl ServiceAccountAuthenticator {
     /// # Errors
     /// If a key cannot verify signatures.
     pub fn new(issuer: &Issuer) -> Result<Self> {
-        Ok(Self { keys: ArcSwap::from_pointee(load_keys(issuer, 0)?), verified_tokens: RwLock::default() })
+        Ok(Self {
+            keys: ArcSwap::from_pointee(load_keys(issuer, 0)?),
+            verified_tokens: RwLock::default(),
+            cache_cleared_at: AtomicI64::new(0),
+        })
     }
 
     /// Replaces the issuer and clears the cache.
@@ -176,6 +186,10 @@ impl ServiceAccountAuthenticator {
 
     fn add_to_cache(&self, hash: [u8; 32], entry: Arc<VerifiedToken>, now: i64) {
         let mut verified = self.verified_tokens.write();
+        if now.abs_diff(self.cache_cleared_at.load(Ordering::Relaxed)) >= CACHE_LIFETIME {
+            *verified = HashMap::new();
+            self.cache_cleared_at.store(now, Ordering::Relaxed);
+        }
         if verified.len() >= CACHE_LIMIT {
             verified.retain(|_, v| v.claims.exp > now);
             if verified.len() >= CACHE_LIMIT {

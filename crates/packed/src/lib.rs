@@ -6,8 +6,10 @@
 //!
 //! Values are packed only in memory. Disks and networks always get the plain bytes.
 
+mod capacity;
 mod packer;
 
+pub use capacity::ShrinkIfSparse;
 pub use packer::Packer;
 
 use bytes::Bytes;

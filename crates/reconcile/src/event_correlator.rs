@@ -5,9 +5,11 @@
 
 use crate::plan::EventRecord;
 use crate::rate_limit::TokenBucket;
+use kybern_api::ShrinkIfSparse;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
-use std::hash::Hash;
+use std::hash::{BuildHasher, Hash};
+use std::marker::PhantomData;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,21 +27,24 @@ const COMBINED_PREFIX: &str = "(combined from similar events): ";
 /// Maximum number of entries in each cache.
 pub(crate) const MAX_ENTRIES: usize = 4096;
 
-/// A map that evicts the least recently used entries when it is full.
+/// A map that evicts the least recently used entries when it is full. Entries outlive the objects that they are about,
+/// so it keeps only a randomly keyed hash of each key. A collision would merely miscount an event.
 pub(crate) struct LruCache<K, V> {
-    entries: HashMap<K, (u64, V)>,
+    entries: HashMap<u64, (u64, V)>,
+    key_type: PhantomData<K>,
     use_counter: u64,
 }
 
 impl<K, V> Default for LruCache<K, V> {
     fn default() -> Self {
-        Self { entries: HashMap::new(), use_counter: 0 }
+        Self { entries: HashMap::new(), key_type: PhantomData, use_counter: 0 }
     }
 }
 
-impl<K: Eq + Hash, V> LruCache<K, V> {
+impl<K: Hash, V> LruCache<K, V> {
     /// Returns the value for a key, inserting it first if it does not exist.
-    pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
+    pub(crate) fn get_or_insert_with(&mut self, key: &K, make: impl FnOnce() -> V) -> &mut V {
+        let key = self.entries.hasher().hash_one(key);
         self.use_counter += 1;
         if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(&key) {
             let mut last_uses: Vec<u64> = self.entries.values().map(|(last_use, _)| *last_use).collect();
@@ -50,6 +55,11 @@ impl<K: Eq + Hash, V> LruCache<K, V> {
         let entry = self.entries.entry(key).or_insert_with(|| (0, make()));
         entry.0 = self.use_counter;
         &mut entry.1
+    }
+
+    fn retain(&mut self, keep: impl Fn(&V) -> bool) {
+        self.entries.retain(|_, (_, value)| keep(value));
+        self.entries.shrink_if_sparse();
     }
 }
 
@@ -107,9 +117,8 @@ impl EventCorrelator {
     pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
         let (subject, reason) = (Subject::of(event), event.reason.clone());
         let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field_path: None };
-        let similar_events = self
-            .similar_events
-            .get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last_seen: now });
+        let similar_events =
+            self.similar_events.get_or_insert_with(&key, || SimilarEvents { messages: HashSet::new(), last_seen: now });
         if now.saturating_duration_since(similar_events.last_seen) > MAX_GAP {
             similar_events.messages.clear();
         }
@@ -126,8 +135,15 @@ impl EventCorrelator {
         key
     }
 
+    /// Drops the entries that can no longer affect an event. Returns true if any remain.
+    pub(crate) fn prune(&mut self, now: Instant) -> bool {
+        self.similar_events.retain(|events| now.saturating_duration_since(events.last_seen) <= MAX_GAP);
+        self.rate_limits.retain(|bucket| bucket.available_tokens(now) < BURST);
+        !self.similar_events.entries.is_empty() || !self.rate_limits.entries.is_empty()
+    }
+
     /// Returns true if an event about this object may be written now, and counts it.
-    pub(crate) fn take_token(&mut self, subject: Subject, now: Instant) -> bool {
+    pub(crate) fn take_token(&mut self, subject: &Subject, now: Instant) -> bool {
         let bucket = self.rate_limits.get_or_insert_with(subject, || TokenBucket::new(BURST, REFILL_INTERVAL));
         let is_allowed = bucket.available_tokens(now) > 0;
         if is_allowed {
@@ -192,10 +208,10 @@ mod tests {
         let mut correlator = EventCorrelator::default();
         let subject = |name: &str| Subject { name: Some(name.into()), ..Subject::of(&event_record("")) };
         let count_admitted = |correlator: &mut EventCorrelator| {
-            (0..100).filter(|_| correlator.take_token(subject("a"), Instant::now())).count()
+            (0..100).filter(|_| correlator.take_token(&subject("a"), Instant::now())).count()
         };
         assert_eq!(count_admitted(&mut correlator), 25);
-        assert!(correlator.take_token(subject("b"), Instant::now()));
+        assert!(correlator.take_token(&subject("b"), Instant::now()));
         tokio::time::advance(REFILL_INTERVAL * 2).await;
         assert_eq!(count_admitted(&mut correlator), 2);
     }
@@ -204,10 +220,21 @@ mod tests {
     fn recently_used_entries_are_kept() {
         let mut cache = LruCache::default();
         for i in 0..MAX_ENTRIES * 3 {
-            *cache.get_or_insert_with(0, || 0) += 1;
-            cache.get_or_insert_with(i, || 0);
+            *cache.get_or_insert_with(&0, || 0) += 1;
+            cache.get_or_insert_with(&i, || 0);
         }
         assert!(cache.entries.len() <= MAX_ENTRIES);
-        assert!(*cache.get_or_insert_with(0, || 0) >= MAX_ENTRIES * 3);
+        assert!(*cache.get_or_insert_with(&0, || 0) >= MAX_ENTRIES * 3);
+    }
+
+    #[test]
+    fn entries_are_dropped_once_they_have_no_effect() {
+        let mut correlator = EventCorrelator::default();
+        let now = Instant::now() + MAX_GAP;
+        let subject = correlator.aggregate(&mut event_record("a"), now).subject;
+        while correlator.take_token(&subject, now) {}
+        assert!(correlator.prune(now));
+        assert!(!correlator.take_token(&subject, now), "pruning does not lift a limit");
+        assert!(!correlator.prune(now + REFILL_INTERVAL * BURST));
     }
 }

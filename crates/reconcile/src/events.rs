@@ -14,8 +14,10 @@ use kybern_client::typed;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::json;
 use kybern_supervise::catch_panic;
+use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +29,8 @@ const MAX_BATCH_SIZE: usize = 256;
 /// Maximum number of concurrent writes. If events were written one at a time, those from a large rollout would be
 /// delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
+/// Interval at which the correlator drops outdated entries, while it has any.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An event, and the component that it names as its source if that is not the recorder's own. The box keeps the
 /// queue small: it reserves space for 32 entries, and most recorders are never used.
@@ -87,9 +91,9 @@ impl EventRecorder {
 /// A series of repeated events: the Event object that represents it, and the number of occurrences.
 #[derive(Clone, Default)]
 struct Series {
-    namespace: String,
-    /// Name of the Event object. Empty until it is written.
-    name: String,
+    /// The time and the suffix in the name of the Event object, once it is written. Unlike the name, they need no
+    /// allocation that would outlive the object.
+    name_parts: Option<(Timestamp, SmolStr)>,
     count: i32,
 }
 
@@ -113,7 +117,17 @@ struct EventSink {
 impl EventSink {
     async fn run(mut self, mut receiver: mpsc::Receiver<QueuedEvent>) {
         let mut batch = Vec::new();
-        while receiver.recv_many(&mut batch, MAX_BATCH_SIZE).await > 0 {
+        let mut prune_at = None;
+        loop {
+            let now = Instant::now();
+            if prune_at.is_none_or(|at| at <= now) {
+                prune_at = self.correlator.prune(now).then_some(now + PRUNE_INTERVAL);
+            }
+            tokio::select! {
+                biased;
+                count = receiver.recv_many(&mut batch, MAX_BATCH_SIZE) => if count == 0 { return },
+                () = tokio::time::sleep_until(prune_at.unwrap_or(now)), if prune_at.is_some() => continue,
+            }
             // After a panic, only this batch is lost.
             catch_panic("event-recorder", Box::pin(self.write_batch(&mut batch))).await;
         }
@@ -126,7 +140,7 @@ impl EventSink {
             futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
         let updated_series: Vec<(SeriesKey, Series)> = writes.collect().await;
         for (key, series) in updated_series {
-            *self.series.get_or_insert_with(key, Series::default) = series;
+            *self.series.get_or_insert_with(&key, Series::default) = series;
         }
     }
 
@@ -139,7 +153,7 @@ impl EventSink {
         for event in batch {
             let (mut record, component) = *event;
             let key = self.correlator.aggregate(&mut record, now);
-            let series = self.series.get_or_insert_with(key.clone(), Series::default);
+            let series = self.series.get_or_insert_with(&key, Series::default);
             series.count = series.count.saturating_add(1);
             if let Some(&index) = indexes.get(&key) {
                 pending[index].series.count = series.count;
@@ -149,29 +163,30 @@ impl EventSink {
                 pending.push(PendingEvent { series: series.clone(), key, record, component });
             }
         }
-        pending.retain(|event| self.correlator.take_token(event.key.subject.clone(), now));
+        pending.retain(|event| self.correlator.take_token(&event.key.subject, now));
         pending
     }
 
     /// Creates or updates the Event object for a series. Returns the series in its new state.
     async fn write(&self, pending: PendingEvent) -> (SeriesKey, Series) {
         let PendingEvent { key, record, component, series } = pending;
-        if !series.name.is_empty() && self.update_count(&series, key.is_combined().then_some(&record.message)).await {
+        if self.update_count(&series, &record, key.is_combined()).await {
             return (key, series);
         }
         let series = self.create_event(record, component, series.count).await;
         (key, series)
     }
 
-    /// Updates the count in an existing Event object, and also its message if `message` is set. Returns false if the
-    /// Event has expired in the meantime.
-    async fn update_count(&self, series: &Series, message: Option<&String>) -> bool {
+    /// Updates the count in an existing Event object, and also its message if `is_combined`. Returns false if the
+    /// Event was never written, or has expired in the meantime.
+    async fn update_count(&self, series: &Series, record: &EventRecord, is_combined: bool) -> bool {
+        let Some((created_at, suffix)) = &series.name_parts else { return false };
+        let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), *created_at, suffix);
         let resource = typed::resource::<Event>();
-        let path =
-            ObjectPath { resource: &resource, namespace: &series.namespace, name: &series.name, subresource: "" };
+        let path = ObjectPath { resource: &resource, namespace: event_namespace(record), name: &name, subresource: "" };
         let mut patch = json!({"count": series.count, "lastTimestamp": Time(whole_seconds(self.clock.now()))});
-        if let Some(message) = message {
-            patch["message"] = json!(message);
+        if is_combined {
+            patch["message"] = json!(record.message.as_str());
         }
         match self.writer.patch(path, MERGE_PATCH, &patch).await {
             Ok(_) => true,
@@ -184,17 +199,12 @@ impl EventSink {
 
     async fn create_event(&self, record: EventRecord, component: Option<&'static str>, count: i32) -> Series {
         let now = self.clock.now();
-        let namespace =
-            record.involved_object.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
-        let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), now, &self.ids.name_suffix());
+        let (namespace, suffix) = (event_namespace(&record).to_owned(), self.ids.name_suffix());
+        let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), now, &suffix);
         let mut source = self.source.clone();
         source.component = component.map(str::to_owned).or(source.component);
         let event = Event {
-            metadata: ObjectMeta {
-                name: Some(name.clone()),
-                namespace: Some(namespace.clone()),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(name), namespace: Some(namespace.clone()), ..ObjectMeta::default() },
             involved_object: record.involved_object,
             reason: Some(record.reason.to_string()),
             message: Some(record.message),
@@ -215,13 +225,17 @@ impl EventSink {
             Err(e) => Err(e.to_string()),
         };
         match result {
-            Ok(_) => Series { namespace, name, count },
+            Ok(_) => Series { name_parts: Some((now, suffix.into())), count },
             Err(error) => {
                 tracing::debug!(error, "cannot create an event");
                 Series { count, ..Series::default() }
             }
         }
     }
+}
+
+fn event_namespace(record: &EventRecord) -> &str {
+    record.involved_object.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
 }
 
 /// Returns a name for an event. Event timestamps are whole seconds, so events within the same second are sorted by
@@ -239,7 +253,6 @@ mod tests {
     use kybern_api::environment::FixedClock;
     use kybern_client::memory::MemoryApi;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::time::Duration;
 
     #[test]
     fn event_names_contain_the_time_in_nanoseconds() {

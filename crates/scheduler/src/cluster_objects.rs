@@ -16,6 +16,7 @@ use k8s_openapi::api::resource::v1::{
     DeviceClass as ApiDeviceClass, DeviceTaintRule, ResourceClaim as ApiResourceClaim, ResourceSlice,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
+use kybern_api::ShrinkIfSparse;
 use kybern_api::meta::selector::{Requirement, Selector};
 use kybern_api::object::Object;
 use kybern_client::store::{Delta, NamespacedName};
@@ -144,6 +145,7 @@ pub(crate) struct ClusterObjects {
 
 /// Sets the value for a key, or removes the key if `value` is `None`. Returns the previous value.
 fn set_or_remove<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    map.shrink_if_sparse();
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),
@@ -155,7 +157,7 @@ fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: Name
     let values_by_name = map.entry(name.namespace.clone()).or_default();
     set_or_remove(values_by_name, name.name, value);
     if values_by_name.is_empty() {
-        map.remove(&name.namespace);
+        set_or_remove(map, name.namespace, None);
     }
 }
 

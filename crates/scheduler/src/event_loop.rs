@@ -452,6 +452,7 @@ impl Scheduler {
     }
 
     fn remove_pod(&mut self, uid: &str) {
+        self.templates.count_change();
         self.queue.remove(uid);
         self.snapshot.nominations.remove(uid);
         if let Some(pod) = self.snapshot.remove_pod(uid) {

@@ -5,6 +5,7 @@ use crate::cluster_event::ClusterEvent;
 use crate::metrics::Attempt;
 use crate::pod::PodInfo;
 use crate::profile::{Profiles, UnschedulablePlugins};
+use kybern_api::ShrinkIfSparse;
 use kybern_client::store::NamespacedName;
 use smol_str::SmolStr;
 use std::cmp::Reverse;
@@ -154,6 +155,7 @@ impl Queue {
     /// Removes a pod that was deleted or has a node.
     pub(crate) fn remove(&mut self, uid: &str) {
         if let Some(entry) = self.entries.remove(uid) {
+            self.entries.shrink_if_sparse();
             self.remove_from_indexes(uid, &entry);
             for claim in &entry.pod.claims {
                 self.by_claim.remove(&(claim.name.clone(), SmolStr::new(uid)));

@@ -11,6 +11,7 @@ use crate::pod::PodInfo;
 use crate::pod::terms::PodSelector;
 use crate::pod_counts::{DomainCounts, PodCountCache};
 use crate::topology::{Topologies, Topology};
+use kybern_api::ShrinkIfSparse;
 use kybern_client::store::NamespacedName;
 use smol_str::SmolStr;
 use std::cell::RefCell;
@@ -327,6 +328,7 @@ impl Snapshot {
     /// Removes a pod from its node. Returns the pod if it was on one.
     pub(crate) fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let placed_pod = self.placed_pods.remove(uid)?;
+        self.placed_pods.shrink_if_sparse();
         self.remove_from_node(&placed_pod);
         Some(placed_pod.pod)
     }
@@ -432,6 +434,7 @@ impl Snapshot {
             *users = if sign > 0 { *users + 1 } else { users.saturating_sub(1) };
             if *users == 0 {
                 self.claim_user_counts.remove(&claim.name);
+                self.claim_user_counts.shrink_if_sparse();
             }
         }
         let namespace_labels = self.objects.namespace_labels(&pod.name.namespace);

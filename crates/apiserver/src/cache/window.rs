@@ -1,6 +1,7 @@
 //! The recent changes of a kind. Watches replay them, and older snapshots are rebuilt from them.
 
 use bytes::Bytes;
+use kybern_api::ShrinkIfSparse;
 use kybern_api::object::{EventType, Object};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -143,6 +144,7 @@ impl Window {
             self.changes.pop_front();
             self.first_index += 1;
         }
+        self.changes.shrink_if_sparse();
     }
 
     /// Returns the index of the first change after `revision`, or `None` if it may have been dropped.

@@ -247,9 +247,10 @@ impl EventStreamState {
             if self.ended {
                 return None;
             }
+            self.buffered_events = VecDeque::new();
             let mut items = Vec::new();
             match self.watcher.next(&mut items).await {
-                Ok(true) => self.buffered_events.extend(items),
+                Ok(true) => self.buffered_events = items.into(),
                 Ok(false) => return None,
                 Err(status) => {
                     self.ended = true;

@@ -7,6 +7,7 @@
 
 use crate::authorizer::Decision;
 use crate::rules::Rule;
+use kybern_api::ShrinkIfSparse;
 use kybern_api::attributes::Attributes;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::environment::Lister;
@@ -242,6 +243,13 @@ impl NodeAuthorizer {
             cache.remove(&key);
             return false;
         };
+        // Before the table grows, drop the entries of deleted pods. The free room delays the next pass.
+        if cache.len() == cache.capacity() {
+            cache.retain(|key, cached| objects.get("", "pods", &key.namespace, &cached.name).is_some());
+            cache.shrink_if_sparse();
+            let remaining = cache.len();
+            cache.reserve(remaining);
+        }
         if cache.len() >= CACHE_LIMIT {
             cache.clear();
         }

@@ -13,6 +13,7 @@ mod retries;
 
 use crate::metrics::QueueMetrics;
 use crate::rate_limit::{TokenBucket, backoff};
+use kybern_api::ShrinkIfSparse;
 use parking_lot::Mutex;
 use retries::Retries;
 use std::collections::hash_map::Entry;
@@ -198,6 +199,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                     }
                     return key;
                 }
+                state.shrink_if_sparse();
                 state.next_wake_time(now)
             };
             match wake_at {
@@ -276,6 +278,15 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         }
         self.in_progress.insert(key.clone(), Vec::new());
         Some(key)
+    }
+
+    fn shrink_if_sparse(&mut self) {
+        self.ready.shrink_if_sparse();
+        self.queued.shrink_if_sparse();
+        self.in_progress.shrink_if_sparse();
+        self.due_at_by_key.shrink_if_sparse();
+        self.histories.shrink_if_sparse();
+        self.written.shrink_if_sparse();
     }
 
     fn next_wake_time(&self, now: Instant) -> Option<Instant> {

@@ -1,5 +1,6 @@
 //! The order in which failed keys are retried.
 
+use kybern_api::ShrinkIfSparse;
 use std::collections::VecDeque;
 
 /// Two lines that take turns, so that no key waits forever. A key is urgent if another client has changed something
@@ -33,6 +34,8 @@ impl<K: PartialEq> Retries<K> {
     }
 
     pub(super) fn pop(&mut self) -> Option<K> {
+        self.urgent.shrink_if_sparse();
+        self.others.shrink_if_sparse();
         self.was_last_urgent = !self.urgent.is_empty() && (!self.was_last_urgent || self.others.is_empty());
         if self.was_last_urgent { self.urgent.pop_front() } else { self.others.pop_front() }
     }

@@ -194,3 +194,16 @@ async fn a_key_is_forgotten_if_nothing_follows_its_last_write() {
     assert!(tokio::time::timeout(MAX_BACKOFF, queue.next()).await.is_err());
     assert!(queue.held_keys().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_queue_frees_the_capacity_of_a_burst() {
+    let queue = WorkQueue::<u32>::default();
+    (0..5_000).for_each(|key| queue.add(key));
+    while let Ok(key) = tokio::time::timeout(10 * HISTORY_LIFETIME, queue.next()).await {
+        queue.finish(&key, WorkResult::Written(vec![1]), None);
+    }
+    let state = queue.state.lock();
+    let capacities =
+        [state.ready.capacity(), state.queued.capacity(), state.histories.capacity(), state.written.capacity()];
+    assert!(capacities.iter().all(|capacity| *capacity < 100), "{capacities:?}");
+}

@@ -11,6 +11,7 @@ use crate::rate_limit::ReplacementLimiter;
 use crate::steady_clock::SteadyClock;
 use crate::view::{PlanContext, Source, View};
 use futures::FutureExt;
+use kybern_api::ShrinkIfSparse;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::{Reason, Status};
 use kybern_client::informer::{Handler, Informer};
@@ -281,6 +282,7 @@ impl Controller {
         let mut memories = self.memories.lock();
         if memory.is_empty() {
             memories.remove(key);
+            memories.shrink_if_sparse();
         } else {
             memories.insert(key.clone(), memory);
         }
@@ -290,7 +292,9 @@ impl Controller {
     /// not have been retried yet.
     fn clear_failure(&self, key: &Key, has_postponed_replacements: bool) {
         if !has_postponed_replacements {
-            self.failures.lock().remove(key);
+            let mut failures = self.failures.lock();
+            failures.remove(key);
+            failures.shrink_if_sparse();
         }
     }
 

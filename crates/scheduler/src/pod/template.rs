@@ -5,6 +5,7 @@ use super::terms::{AffinityTerms, SpreadConstraint};
 use super::{Disk, PodInfo};
 use crate::node_selector::RequiredNodeAffinity;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration};
+use kybern_api::ShrinkIfSparse;
 use kybern_api::object::OwnerRef;
 use smol_str::SmolStr;
 use std::collections::HashMap;
@@ -43,8 +44,8 @@ pub(crate) struct TemplateCache {
     /// The key is the controller's UID and whether the pods are pending, because assigned pods drop their constraints.
     /// All pods without a controller use the empty UID.
     templates: HashMap<(SmolStr, bool), Weak<TemplateInfo>>,
-    /// Number of entries at which the unused ones are removed.
-    prune_threshold: usize,
+    /// Number of pods that were added, changed or removed since the unused entries were last dropped.
+    changes: usize,
 }
 
 impl TemplateCache {
@@ -52,16 +53,23 @@ impl TemplateCache {
     pub(crate) fn deduplicate(&mut self, mut pod: PodInfo) -> PodInfo {
         let controller_uid = pod.template.controller.as_ref().map(|controller| controller.uid.clone());
         let key = (controller_uid.unwrap_or_default(), pod.node.is_empty());
-        if self.templates.len() >= self.prune_threshold {
-            self.templates.retain(|_, template| template.strong_count() > 0);
-            self.prune_threshold = 2 * (self.templates.len() + 1);
-        }
+        self.count_change();
         let latest = self.templates.entry(key).or_default();
         match latest.upgrade().filter(|template| *template == pod.template) {
             Some(template) => pod.template = template,
             None => *latest = Arc::downgrade(&pod.template),
         }
         pod
+    }
+
+    /// Counts a change to a pod, and drops the unused entries as often as a constant cost per change allows.
+    pub(crate) fn count_change(&mut self) {
+        self.changes += 1;
+        if self.changes > self.templates.len() / 2 {
+            self.templates.retain(|_, template| template.strong_count() > 0);
+            self.templates.shrink_if_sparse();
+            self.changes = 0;
+        }
     }
 }
 

@@ -27,7 +27,7 @@ const BATCH_SIZE: usize = 256;
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Number of deadlines below which it is not worth pruning stale ones, whose keys were overwritten or deleted.
-const MIN_PRUNE_SIZE: usize = 1_024;
+const MIN_PRUNE_SIZE: usize = 64;
 
 /// The expiry time, the key and the key's `mod_revision`. `Reverse` puts the earliest deadline at the top of the heap.
 type Deadline = Reverse<(Instant, Bytes, Revision)>;
@@ -36,14 +36,14 @@ type Deadline = Reverse<(Instant, Bytes, Revision)>;
 #[derive(Default)]
 pub struct Deadlines {
     heap: Mutex<BinaryHeap<Deadline>>,
-    /// Number of deadlines that were left after stale ones were last pruned.
-    live_count: AtomicUsize,
+    /// Number of deadlines that have become stale since the last pruning.
+    stale_count: AtomicUsize,
     earliest_changed: Notify,
 }
 
 impl Deadlines {
-    /// Adds a deadline for each of the `keys` that has a time to live. `view` must already contain the keys.
-    pub fn add_all<'a>(&self, keys: impl Iterator<Item = &'a KeyValue>, view: &dyn View) {
+    /// Adds a deadline for each of the `keys` that has a time to live.
+    pub fn add_all<'a>(&self, keys: impl Iterator<Item = &'a KeyValue>) {
         let mut keys = keys.filter(|kv| kv.ttl > 0).peekable();
         if keys.peek().is_none() {
             return;
@@ -57,21 +57,24 @@ impl Deadlines {
                 heap.push(Reverse((at, kv.key.clone(), kv.mod_revision)));
             }
         }
-        self.prune_stale(&mut heap, view);
         if heap.peek().map(|Reverse((at, _, _))| *at) != earliest_before {
             self.earliest_changed.notify_one();
         }
     }
 
-    /// Drops the deadlines of overwritten values once the heap has doubled in size since it was last pruned. Only the
-    /// leader pops expired deadlines, so on the other members, the deadlines of a constantly renewed key would
-    /// otherwise fill up memory.
-    fn prune_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
-        if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_PRUNE_SIZE) {
+    /// Counts deadlines whose keys were overwritten or deleted in `view`, and drops them once they make up half of the
+    /// heap. Only the leader pops expired deadlines, so the other members would otherwise keep them forever.
+    pub(crate) fn add_stale(&self, count: usize, view: &dyn View) {
+        if count == 0 {
             return;
         }
-        heap.retain(|Reverse((_, key, revision))| is_current(view, key, *revision));
-        self.live_count.store(heap.len(), Ordering::Relaxed);
+        let mut heap = self.heap.lock();
+        let stale_count = self.stale_count.fetch_add(count, Ordering::Relaxed) + count;
+        if stale_count >= (heap.len() / 2).max(MIN_PRUNE_SIZE) {
+            heap.retain(|Reverse((_, key, revision))| is_current(view, key, *revision));
+            heap.shrink_to_fit();
+            self.stale_count.store(0, Ordering::Relaxed);
+        }
     }
 
     fn earliest_deadline(&self) -> Option<Instant> {
@@ -191,6 +194,19 @@ mod tests {
         let heap = replica.deadlines().heap.lock();
         assert!(heap.len() <= 2 * MIN_PRUNE_SIZE, "{}", heap.len());
         assert!(heap.iter().any(|Reverse((_, key, _))| key == "quiet"), "current deadlines stay");
+    }
+
+    #[test]
+    fn deleted_keys_leave_few_deadlines() {
+        let mut state = State::default();
+        let replica = Replica::new(state.clone(), &[], Retention::default());
+        let keys = || (0..1_000).map(|i| Bytes::from(format!("event-{i}")));
+        let put = |key| Op::Put { key, value: "v".into(), revision_offset: None, lease: 0, ttl: Some(3_600) };
+        for op in keys().map(put).chain(keys().map(Op::Delete)) {
+            let (_, commit) = apply(&mut state, &Txn { ops: vec![op], ..Txn::default() }, 1);
+            replica.publish(state.clone(), commit.as_slice());
+        }
+        assert!(replica.deadlines().heap.lock().capacity() <= MIN_PRUNE_SIZE);
     }
 
     /// A store whose transactions panic.

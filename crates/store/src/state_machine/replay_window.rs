@@ -5,6 +5,7 @@ use crate::model::{Event, Revision};
 use crate::state_machine::apply::Commit;
 use crate::state_machine::state::State;
 use crate::store::Error;
+use kybern_packed::ShrinkIfSparse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,6 +177,7 @@ impl ReplayWindow {
             evicted = true;
         }
         if evicted {
+            self.entries.shrink_if_sparse();
             let oldest_rebuildable_revision =
                 self.entries.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
             self.cached_states = self.cached_states.split_off(&oldest_rebuildable_revision);

@@ -28,7 +28,7 @@ impl Replica {
     /// Creates a replica from a state and the last commits that led to it.
     pub fn new(state: State, commits: &[Commit], retention: Retention) -> Self {
         let deadlines = Deadlines::default();
-        deadlines.add_all(state.map.values().map(|kv| &**kv), &state);
+        deadlines.add_all(state.map.values().map(|kv| &**kv));
         let revision = watch::Sender::new(state.revision);
         let state = Arc::new(state);
         let hub = WatchHub::new(state.clone(), commits, retention);
@@ -42,7 +42,9 @@ impl Replica {
         let revision = state.revision;
         self.view.store(state.clone());
         let written_keys = commits.iter().flat_map(|c| c.events.iter()).filter_map(|e| e.current.as_ref());
-        self.deadlines.add_all(written_keys, &*state);
+        self.deadlines.add_all(written_keys);
+        let replaced_keys = commits.iter().flat_map(|c| c.events.iter()).filter_map(|e| e.previous.as_ref());
+        self.deadlines.add_stale(replaced_keys.filter(|kv| kv.ttl > 0).count(), &*state);
         self.hub.publish(state, commits);
         self.revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
     }
@@ -51,7 +53,9 @@ impl Replica {
     /// are unknown.
     pub fn reset(&self, state: State) {
         let state = Arc::new(state);
-        self.deadlines.add_all(state.map.values().map(|kv| &**kv), &*state);
+        // Any key of the old state may be gone.
+        self.deadlines.add_stale(self.state().map.len(), &*state);
+        self.deadlines.add_all(state.map.values().map(|kv| &**kv));
         self.view.store(state.clone());
         self.hub.reset(state.clone());
         self.revision.send_replace(state.revision);
