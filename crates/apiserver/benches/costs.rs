@@ -368,7 +368,13 @@ async fn stages() {
 
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("audit.log");
-    let settings = LogSettings { path, max_size: 100 << 20, max_backups: 1, max_age: SignedDuration::from_hours(1) };
+    let settings = LogSettings {
+        path,
+        max_size: 100 << 20,
+        max_backups: 1,
+        max_age: SignedDuration::from_hours(1),
+        separates_routine: true,
+    };
     let log = Log::open(settings, test_server.clock.clone(), &mut prometheus_client::registry::Registry::default());
     let policy = Arc::new(Policy::built_in().expect("a policy"));
     let audited_server = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;

@@ -30,6 +30,7 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Poli
         max_size: u64::from(megabytes) << 20,
         max_backups: usize::try_from(backups)?,
         max_age: jiff::SignedDuration::from_hours(i64::from(days) * 24),
+        separates_routine: args.audit_policy_file.is_none(),
     };
     Ok((log.path != Path::new("none")).then_some((policy, log)))
 }

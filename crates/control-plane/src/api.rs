@@ -43,7 +43,7 @@ pub fn api_dependencies(
 /// act as their component's user (such as `system:kube-scheduler`), and each controller as its own service account.
 pub fn transports(api: &ApiServer) -> TransportFactory {
     let api = api.clone();
-    Arc::new(move |name| Arc::new(api.transport(component_user(name), name)))
+    Arc::new(move |name| Arc::new(api.transport(component_user(name), name).for_component()))
 }
 
 /// Returns the user that a controller, the controller manager or the scheduler acts as.

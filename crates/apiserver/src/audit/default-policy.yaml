@@ -1,6 +1,7 @@
 # The audit policy that applies without --audit-policy-file. It records each request once, with its metadata but no
 # bodies. It omits health checks, discovery, events, and the routine requests of nodes and of the cluster's own
-# components.
+# components. Whatever these rules say, a client's request for a resource is recorded if it is denied, impersonates
+# a user, or uses the name of a built-in component (`Auditor::start_record`).
 apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -9,6 +10,7 @@ rules:
   nonResourceURLs: ["/healthz*", "/livez*", "/readyz*", "/version", "/metrics", "/openapi*", "/api", "/api/*", "/apis", "/apis/*"]
   verbs: [get, head]
 - level: None
+  verbs: [get, list, watch, create, update, patch]
   resources:
   - { group: "", resources: [events] }
   - { group: events.k8s.io, resources: [events] }
@@ -17,7 +19,7 @@ rules:
   verbs: [get, update, patch]
   resources:
   - { group: coordination.k8s.io, resources: [leases] }
-  - { group: "", resources: [nodes, nodes/status, pods/status] }
+  - { group: "", resources: [nodes/status, pods/status] }
 - level: None
   users: ["system:apiserver", "system:kube-scheduler", "system:kube-controller-manager"]
   verbs: [get, list, watch]

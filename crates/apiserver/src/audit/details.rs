@@ -16,6 +16,8 @@ pub(crate) struct AuditDetails(Arc<Mutex<Details>>);
 pub(super) struct Details {
     annotations: BTreeMap<String, (Level, String)>,
     pub(super) object: ObjectIdentity,
+    /// True if the request deletes an object whose deletion an earlier request has started.
+    pub(super) was_terminating: bool,
 }
 
 impl Details {
@@ -50,6 +52,11 @@ impl AuditDetails {
             resource_version: metadata_field("resourceVersion"),
         };
         self.0.lock().object = identity;
+    }
+
+    /// Records whether the object to delete was already terminating.
+    pub(crate) fn set_terminating(&self, was_terminating: bool) {
+        self.0.lock().was_terminating = was_terminating;
     }
 
     /// Records the generated name of a new object, unless the client has provided a name.

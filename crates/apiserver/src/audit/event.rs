@@ -35,6 +35,8 @@ pub struct Event {
     pub(super) impersonation_constraint: String,
     pub(super) source_ips: Vec<IpAddr>,
     pub(super) user_agent: String,
+    /// True if a controller or the scheduler in this process made the request.
+    pub(super) is_from_component: bool,
     /// The HTTP status code; 0 until there is a response.
     pub(super) code: u16,
     pub(super) failure: Option<Box<Status>>,

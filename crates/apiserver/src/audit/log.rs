@@ -1,17 +1,20 @@
 //! The audit log. A bounded queue holds the events until a thread writes them to a `RotatingFile`.
 //!
 //! Requests never wait for the disk: events that do not fit into the queue are dropped and counted.
+//!
+//! Routine events can have a second queue, thread and file. That file is compressed as it is written, so the events wear
+//! the disk little, and it is rotated separately, so they push no other events out.
 
 use super::Sink;
 use super::event::Event;
-use super::rotating_file::RotatingFile;
+use super::rotating_file::{Encoding, RotatingFile};
 use jiff::SignedDuration;
 use kybern_api::environment::Clock;
 use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -29,6 +32,10 @@ const LINE_CAPACITY: usize = 1 << 10;
 /// Time that the writer thread waits for further events after the first one, so that they share one wake-up and one
 /// write.
 const BATCH_MAX_WAIT: Duration = Duration::from_millis(50);
+/// The same time for routine events. Each batch is compressed by itself, and larger ones compress better.
+const ROUTINE_BATCH_MAX_WAIT: Duration = Duration::from_secs(5);
+/// The files of routine events are this many times smaller than the others. They still hold about as many events.
+const ROUTINE_SIZE_DIVISOR: u64 = 10;
 
 /// The location of the audit log, and its rotation settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +48,13 @@ pub struct LogSettings {
     pub max_backups: usize,
     /// Maximum age of rotated files.
     pub max_age: SignedDuration,
+    /// True to write routine events to the file at [`routine_log_path`].
+    pub separates_routine: bool,
+}
+
+/// Returns the path of the file for routine events, such as `audit.routine.gz` next to `audit.log`.
+pub fn routine_log_path(log: &Path) -> PathBuf {
+    log.with_extension("routine.gz")
 }
 
 #[derive(Debug, Clone, Default)]
@@ -69,6 +83,13 @@ struct Shared {
 /// The sink that writes to the audit log file. Dropping it flushes the queued events.
 #[derive(Debug)]
 pub struct Log {
+    main: QueuedFile,
+    routine: Option<QueuedFile>,
+}
+
+/// A file with its queue and its writer thread.
+#[derive(Debug)]
+struct QueuedFile {
     shared: Arc<Shared>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
@@ -79,8 +100,7 @@ impl Log {
     /// # Errors
     /// If the file or its directory cannot be created.
     pub fn open(settings: LogSettings, clock: Arc<dyn Clock>, metrics: &mut Registry) -> io::Result<Self> {
-        let shared = Arc::new(Shared::default());
-        let counters = &shared.metrics;
+        let counters = Metrics::default();
         metrics.register("apiserver_audit_event", "Audit events written.", counters.written.clone());
         metrics.register(
             "apiserver_audit_dropped",
@@ -88,16 +108,50 @@ impl Log {
             counters.dropped.clone(),
         );
         metrics.register("apiserver_audit_error", "Audit events that could not be written.", counters.failed.clone());
-        let file = RotatingFile::open(settings, clock)?;
-        let writer = std::thread::Builder::new().name("audit".into()).spawn({
-            let shared = shared.clone();
-            move || write_until_closed(&shared, file)
-        })?;
-        Ok(Self { shared, writer: Mutex::new(Some(writer)) })
+        let main = RotatingFile::open(settings.clone(), Encoding::Plain, clock.clone())?;
+        let routine = open_routine_file(settings, clock);
+        Ok(Self {
+            main: QueuedFile::start(main, BATCH_MAX_WAIT, counters.clone())?,
+            routine: routine.map(|file| QueuedFile::start(file, ROUTINE_BATCH_MAX_WAIT, counters)).transpose()?,
+        })
     }
 
     /// Writes the queued events and closes the log.
     pub fn close(&self) {
+        self.main.close();
+        self.routine.iter().for_each(QueuedFile::close);
+    }
+}
+
+impl Sink for Log {
+    fn push(&self, event: &Event) {
+        self.routine.as_ref().filter(|_| event.is_routine()).unwrap_or(&self.main).push(event);
+    }
+}
+
+/// Opens the file for routine events. Returns `None` if they belong in the main log, as they do if that is a pipe, a
+/// device or a link such as `/dev/stdout`.
+fn open_routine_file(settings: LogSettings, clock: Arc<dyn Clock>) -> Option<RotatingFile> {
+    if !settings.separates_routine || !settings.path.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+        return None;
+    }
+    let (path, max_size) = (routine_log_path(&settings.path), settings.max_size / ROUTINE_SIZE_DIVISOR);
+    RotatingFile::open(LogSettings { path, max_size, ..settings }, Encoding::Gzip, clock)
+        .inspect_err(|error| tracing::warn!(%error, "cannot open the routine audit log; using the main log instead"))
+        .ok()
+}
+
+impl QueuedFile {
+    fn start(file: RotatingFile, max_wait: Duration, metrics: Metrics) -> io::Result<Self> {
+        let shared = Arc::new(Shared { metrics, ..Shared::default() });
+        let writer = std::thread::Builder::new().name("audit".into()).spawn({
+            let shared = shared.clone();
+            move || write_until_closed(&shared, file, max_wait)
+        })?;
+        Ok(Self { shared, writer: Mutex::new(Some(writer)) })
+    }
+
+    fn close(&self) {
         self.shared.queue.lock().closed = true;
         self.shared.not_empty.notify_one();
         if let Some(writer) = self.writer.lock().take()
@@ -108,13 +162,13 @@ impl Log {
     }
 }
 
-impl Drop for Log {
+impl Drop for QueuedFile {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-impl Sink for Log {
+impl Sink for QueuedFile {
     fn push(&self, event: &Event) {
         // Encode before taking the lock, because an event with objects takes long to encode.
         let mut line = Vec::with_capacity(LINE_CAPACITY);
@@ -142,7 +196,7 @@ impl Sink for Log {
     }
 }
 
-fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
+fn write_until_closed(shared: &Shared, mut file: RotatingFile, max_wait: Duration) {
     let mut lines = Vec::new();
     loop {
         let mut queue = shared.queue.lock();
@@ -150,7 +204,7 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
             shared.not_empty.wait(&mut queue);
         }
         if !queue.closed && queue.lines.len() < BATCH_BYTES {
-            shared.not_empty.wait_for(&mut queue, BATCH_MAX_WAIT);
+            shared.not_empty.wait_for(&mut queue, max_wait);
         }
         let (closed, event_count) = (queue.closed, std::mem::take(&mut queue.event_count));
         std::mem::swap(&mut queue.lines, &mut lines);

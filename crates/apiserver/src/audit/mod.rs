@@ -11,11 +11,12 @@ mod json_writer;
 mod log;
 mod policy;
 mod rotating_file;
+mod routine;
 mod webhook;
 
 pub(crate) use details::AuditDetails;
 pub use event::Event;
-pub use log::{Log, LogSettings};
+pub use log::{Log, LogSettings, routine_log_path};
 pub use policy::{Level, Policy, PolicyError, RequestAuditConfig, Stage};
 pub use webhook::{FanoutSink, Webhook};
 
@@ -58,6 +59,21 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// Status code that is logged if the handler panicked.
 const INTERNAL_SERVER_ERROR: u16 = 500;
 
+/// The users whose reads the default policy omits, provided that they run in this process.
+const COMPONENT_USERS: [&str; 3] = ["system:apiserver", "system:kube-scheduler", "system:kube-controller-manager"];
+
+/// The source of a request. It depends on the transport, so no credential can change it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A remote client, or code that acts for one.
+    #[default]
+    Client,
+    /// The server itself.
+    Server,
+    /// A controller or the scheduler in this process.
+    Component,
+}
+
 /// Creates audit records.
 pub(crate) struct Auditor {
     audit: Option<Audit>,
@@ -79,6 +95,8 @@ pub(crate) struct RequestMetadata {
     pub(crate) user_agent: String,
     /// Annotations and the object's identity, which are added while the request is handled.
     pub(crate) details: AuditDetails,
+    /// The source of the request.
+    pub(crate) origin: Origin,
 }
 
 impl Auditor {
@@ -99,9 +117,15 @@ impl Auditor {
     /// Creates the audit record for a request, or returns `None` if the policy does not select the request.
     pub(crate) fn start_record(&self, metadata: RequestMetadata, attributes: &Arc<Attributes>) -> Option<AuditRecord> {
         let audit = self.audit.as_ref()?;
-        let config = audit.policy.evaluate(attributes);
+        let mut config = audit.policy.evaluate(attributes);
+        let mut is_exempt = false;
         if config.level == Level::None {
-            return None;
+            if !audit.policy.is_built_in || metadata.origin != Origin::Client || !attributes.is_resource() {
+                return None;
+            }
+            // The default policy's exceptions must not hide the misuse of a credential.
+            config.level = Level::Metadata;
+            is_exempt = !COMPONENT_USERS.contains(&attributes.user.name.as_str());
         }
         let must_omit_bodies = config.level > Level::Metadata && self.may_contain_credentials(attributes);
         let level = if must_omit_bodies { Level::Metadata } else { config.level };
@@ -116,6 +140,7 @@ impl Auditor {
             impersonation_constraint: String::new(),
             source_ips: metadata.source_ips,
             user_agent: metadata.user_agent,
+            is_from_component: metadata.origin == Origin::Component,
             code: 0,
             failure: None,
             request_object: None,
@@ -126,7 +151,7 @@ impl Auditor {
             received_at: now,
             stage_timestamp: now,
         };
-        let record = AuditRecord { sink: audit.sink.clone(), clock: self.clock.clone(), config, event };
+        let record = AuditRecord { sink: audit.sink.clone(), clock: self.clock.clone(), config, is_exempt, event };
         record.emit(Stage::RequestReceived);
         Some(record)
     }
@@ -150,6 +175,8 @@ pub(crate) struct AuditRecord {
     sink: Arc<dyn Sink>,
     clock: Arc<dyn Clock>,
     config: RequestAuditConfig,
+    /// True if the request is logged only if it is denied or impersonates a user.
+    is_exempt: bool,
     event: Event,
 }
 
@@ -218,8 +245,13 @@ impl AuditRecord {
         self.emit(Stage::ResponseStarted);
     }
 
+    fn should_emit(&self, stage: Stage) -> bool {
+        let is_notable = matches!(self.event.code, 401 | 403) || self.event.impersonated_user.is_some();
+        !self.config.omit_stages.contains(stage) && (!self.is_exempt || is_notable)
+    }
+
     fn emit(&self, stage: Stage) {
-        if !self.config.omit_stages.contains(stage) {
+        if self.should_emit(stage) {
             let details = self.event.details.snapshot();
             self.sink.push(&Event { stage, stage_timestamp: self.clock.now(), details, ..self.event.clone() });
         }
@@ -247,7 +279,7 @@ impl Drop for AuditRecord {
                 stage = Stage::Panic;
             }
         }
-        if !self.config.omit_stages.contains(stage) {
+        if self.should_emit(stage) {
             (self.event.stage, self.event.stage_timestamp) = (stage, self.clock.now());
             self.sink.push(&self.event);
         }

@@ -86,6 +86,8 @@ pub struct RequestAuditConfig {
 #[derive(Debug, Clone)]
 pub struct Policy {
     rules: Vec<Rule>,
+    /// True for the default policy.
+    pub(super) is_built_in: bool,
     omit_stages: Stages,
 }
 
@@ -160,7 +162,7 @@ impl Policy {
         let rules = file.rules.into_iter().enumerate();
         let rules =
             rules.map(|(i, rule)| validate_rule(rule, &format!("rules[{i}]"), omit_stages, file.omit_managed_fields));
-        Ok(Self { rules: rules.collect::<Result<_, _>>()?, omit_stages })
+        Ok(Self { rules: rules.collect::<Result<_, _>>()?, is_built_in: false, omit_stages })
     }
 
     /// Returns the default policy.
@@ -168,7 +170,7 @@ impl Policy {
     /// # Errors
     /// Never: the policy is part of the program, and a test parses it.
     pub fn built_in() -> Result<Self, PolicyError> {
-        Self::parse(include_str!("default-policy.yaml"))
+        Ok(Self { is_built_in: true, ..Self::parse(include_str!("default-policy.yaml"))? })
     }
 
     /// Returns the settings of the first matching rule. If no rule matches, the request is not logged.

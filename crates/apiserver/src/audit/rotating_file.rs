@@ -1,6 +1,9 @@
 //! Writes the audit log to a file, rotates that file, and deletes old rotated files.
 
 use super::log::LogSettings;
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::Clock;
 use std::fs::{DirBuilder, File, Metadata, OpenOptions};
@@ -9,16 +12,28 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// Higher levels take much more CPU time, and save little on audit events.
+const GZIP_LEVEL: u32 = 2;
+
+/// The format of a log file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Encoding {
+    Plain,
+    /// One gzip member for each write, so that the file is complete after each of them.
+    Gzip,
+}
+
 /// A log file that is rotated when it reaches its maximum size.
 pub(super) struct RotatingFile {
     settings: LogSettings,
+    encoding: Encoding,
     clock: Arc<dyn Clock>,
     file: File,
     /// Device and inode of the file.
     identity: (u64, u64),
     size: u64,
-    /// True if the file may end with an incomplete line, so that the next write must start with a newline.
-    needs_newline: bool,
+    /// True if the file may end with an incomplete line or gzip member.
+    may_be_torn: bool,
 }
 
 impl RotatingFile {
@@ -26,10 +41,10 @@ impl RotatingFile {
     ///
     /// # Errors
     /// If the file or its directory cannot be created.
-    pub(super) fn open(settings: LogSettings, clock: Arc<dyn Clock>) -> io::Result<Self> {
+    pub(super) fn open(settings: LogSettings, encoding: Encoding, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let (file, metadata) = open(&settings.path)?;
         let (identity, size) = (identity(&metadata), metadata.len());
-        let log = Self { settings, clock, file, identity, size, needs_newline: size > 0 };
+        let log = Self { settings, encoding, clock, file, identity, size, may_be_torn: size > 0 };
         log.prune();
         Ok(log)
     }
@@ -49,18 +64,21 @@ impl RotatingFile {
             Ok(metadata) if identity(&metadata) == self.identity => self.size = metadata.len(),
             _ => self.reopen()?,
         }
+        if self.encoding == Encoding::Gzip {
+            return self.append_compressed(lines);
+        }
         // Write in chunks that fit into the file, so that a burst cannot exceed the size limit.
         for chunk in split_into_chunks(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size)
         {
             if self.size > 0 && self.size + chunk.len() as u64 > self.settings.max_size {
                 self.rotate()?;
             }
-            if self.needs_newline {
+            if self.may_be_torn {
                 self.file.write_all(b"\n")?;
-                (self.needs_newline, self.size) = (false, self.size + 1);
+                (self.may_be_torn, self.size) = (false, self.size + 1);
             }
             if let Err(error) = self.file.write_all(chunk) {
-                self.needs_newline = true;
+                self.may_be_torn = true;
                 return Err(error);
             }
             self.size += chunk.len() as u64;
@@ -68,10 +86,29 @@ impl RotatingFile {
         Ok(())
     }
 
+    fn append_compressed(&mut self, lines: &[u8]) -> io::Result<()> {
+        for chunk in split_into_chunks(lines, self.settings.max_size, self.settings.max_size) {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::new(GZIP_LEVEL));
+            encoder.write_all(chunk)?;
+            let member = encoder.finish()?;
+            let is_full = self.size + member.len() as u64 > self.settings.max_size;
+            // Readers stop at an incomplete member, so nothing may follow one.
+            if self.size > 0 && (is_full || (self.may_be_torn && !is_complete_gzip(&self.settings.path))) {
+                self.rotate()?;
+            }
+            if let Err(error) = self.file.write_all(&member) {
+                self.may_be_torn = self.file.set_len(self.size).is_err();
+                return Err(error);
+            }
+            (self.may_be_torn, self.size) = (false, self.size + member.len() as u64);
+        }
+        Ok(())
+    }
+
     fn reopen(&mut self) -> io::Result<()> {
         let (file, metadata) = open(&self.settings.path)?;
         (self.file, self.identity, self.size) = (file, identity(&metadata), metadata.len());
-        self.needs_newline = self.size > 0;
+        self.may_be_torn = self.size > 0;
         Ok(())
     }
 
@@ -139,6 +176,10 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
     Ok((file, metadata))
 }
 
+fn is_complete_gzip(path: &Path) -> bool {
+    File::open(path).and_then(|file| io::copy(&mut MultiGzDecoder::new(file), &mut io::sink())).is_ok()
+}
+
 fn identity(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
@@ -185,8 +226,9 @@ mod tests {
             max_size: 100,
             max_backups: 2,
             max_age: SignedDuration::from_hours(24),
+            separates_routine: false,
         };
-        RotatingFile::open(settings, clock.clone()).expect("a log")
+        RotatingFile::open(settings, Encoding::Plain, clock.clone()).expect("a log")
     }
 
     fn clock() -> Arc<FixedClock> {
@@ -262,5 +304,27 @@ mod tests {
         let chunk_lengths: Vec<usize> = split_into_chunks(&lines, 5, 10).iter().map(|p| p.len()).collect();
         assert_eq!(chunk_lengths, [3, 21, 2]);
         assert!(split_into_chunks(b"", 5, 10).is_empty());
+    }
+
+    #[test]
+    fn a_compressed_file_is_continued_after_a_restart_unless_it_is_torn_or_full() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("logs/audit.log");
+        let restart_and_append = |line: &str| {
+            let mut log = RotatingFile { encoding: Encoding::Gzip, ..open_log(dir.path(), &clock()) };
+            log.append(line.as_bytes()).expect("written");
+            io::read_to_string(MultiGzDecoder::new(File::open(&path).expect("a file"))).expect("gzip")
+        };
+        assert_eq!(restart_and_append("1\n"), "1\n");
+        assert_eq!(restart_and_append("2\n"), "1\n2\n");
+        let (file, metadata) = open(&path).expect("a file");
+        file.set_len(metadata.len() - 3).expect("truncated");
+        assert_eq!(restart_and_append("3\n"), "3\n");
+        assert_eq!(file_sizes(dir.path()).len(), 2, "the torn file is kept");
+        for _ in 0..20 {
+            restart_and_append("4\n");
+        }
+        let files = file_sizes(dir.path());
+        assert!(files.len() == 3 && files.iter().all(|(_, size)| *size <= 100), "{files:?}");
     }
 }

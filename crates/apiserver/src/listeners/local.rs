@@ -1,7 +1,7 @@
 //! Serves requests from components in this process. They go through the same pipeline as all other requests, and each
 //! component has its own identity, but objects are shared instead of being serialized.
 
-use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
+use crate::audit::{AuditDetails, AuditRecord, Origin, RequestMetadata};
 use crate::cache::WatcherEvent;
 use crate::conversion::watch::ResourceWatcher;
 use crate::registry::kinds::Resource as ServedResource;
@@ -38,6 +38,7 @@ pub struct LocalTransport {
     user_agent: String,
     /// The addresses of a remote client, for the audit log. Empty for a component in this process.
     source_ips: Vec<IpAddr>,
+    origin: Origin,
 }
 
 /// The user agent for the server's own requests.
@@ -59,7 +60,13 @@ struct Response {
 impl LocalTransport {
     /// Creates the transport for a component. `user_agent` is also the field manager for its writes.
     pub(crate) fn new(server: Arc<ServerState>, user: Arc<UserInfo>, user_agent: &str) -> Self {
-        Self { server, user, user_agent: user_agent.to_owned(), source_ips: Vec::new() }
+        Self { server, user, user_agent: user_agent.to_owned(), source_ips: Vec::new(), origin: Origin::Client }
+    }
+
+    /// Marks the requests as those of a controller or the scheduler, which the audit log treats as routine.
+    #[must_use]
+    pub fn for_component(self) -> Self {
+        Self { origin: Origin::Component, ..self }
     }
 
     /// Sets the addresses of the remote client for which the transport makes its requests.
@@ -70,11 +77,8 @@ impl LocalTransport {
     /// Creates a transport with the server's own identity, which can write objects before any RBAC role exists.
     pub(crate) fn for_server(server: Arc<ServerState>) -> Self {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
-        Self::new(
-            server,
-            Arc::new(UserInfo { name: SERVER_USER.into(), groups, ..UserInfo::default() }),
-            SERVER_USER_AGENT,
-        )
+        let user = Arc::new(UserInfo { name: SERVER_USER.into(), groups, ..UserInfo::default() });
+        Self { origin: Origin::Server, ..Self::new(server, user, SERVER_USER_AGENT) }
     }
 
     /// Like [`Self::for_server`], with the user agent for bootstrap requests.
@@ -91,6 +95,7 @@ impl LocalTransport {
             source_ips: self.source_ips.clone(),
             user_agent: user_agent.clone(),
             details: details.clone(),
+            origin: self.origin,
             ..RequestMetadata::default()
         };
         let mut record = self.server.access.auditor.start_record(metadata, &info.attributes);

@@ -60,6 +60,7 @@ impl ObjectWriter<'_> {
         stored: StoredObject,
         options: &DeleteOptions,
     ) -> Result<WriteAttempt, Status> {
+        self.auth.set_audit_terminating(stored.object.metadata.deletion_timestamp.is_some());
         let admission = self.admission();
         if let Some(admission) = &admission {
             admission.mutate(Operation::Delete, name, None, Some(&stored.tree)).await?;

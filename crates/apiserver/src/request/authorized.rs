@@ -117,6 +117,11 @@ impl AuthorizedRequest {
         self.audit_details.set_object(object);
     }
 
+    /// Tells the audit log whether the object to delete was already terminating.
+    pub(crate) fn set_audit_terminating(&self, was_terminating: bool) {
+        self.audit_details.set_terminating(was_terminating);
+    }
+
     /// Returns the warnings and the webhook time, which the listener reads after the request.
     pub fn feedback(&self) -> Feedback {
         self.feedback.clone()

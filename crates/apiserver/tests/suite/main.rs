@@ -7,6 +7,7 @@ mod admission_reviews;
 mod admission_webhooks;
 mod aggregated_apis;
 mod audit;
+mod audit_defaults;
 mod client_failover;
 mod conformance;
 mod console;

@@ -2,11 +2,13 @@
 
 use super::{Change, ChangeKind};
 use crate::snapshot::objects::ObjectId;
+use flate2::read::MultiGzDecoder;
 use jiff::Timestamp;
 use kybern_api::tree;
+use kybern_apiserver::audit::routine_log_path;
 use kybern_json::Value;
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// A successful write in the audit log.
@@ -24,7 +26,8 @@ struct AuditedWrite {
 /// Adds the user and the audit ID to each change that matches exactly one request in the audit log. If several requests
 /// match and all are from the same user, adds only the user. `changes` must be sorted newest first.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
-    let mut writes: Vec<AuditedWrite> = log_files(log).iter().flat_map(|file| read_writes(file, id)).collect();
+    let files = [log_files(log), log_files(&routine_log_path(log))].concat();
+    let mut writes: Vec<AuditedWrite> = files.iter().flat_map(|file| read_writes(file, id)).collect();
     // First match the changes that have a timestamp. For a change without one, the request's time must lie between the
     // timestamps of the neighbouring changes.
     for has_time in [true, false] {
@@ -125,7 +128,9 @@ fn log_files(log: &Path) -> Vec<PathBuf> {
 
 /// Returns the writes to an object that are logged in one file, or an empty list if the file cannot be read.
 fn read_writes(file: &Path, id: ObjectId<'_>) -> Vec<AuditedWrite> {
+    let is_compressed = file.extension().is_some_and(|extension| extension == "gz");
     let Ok(file) = File::open(file) else { return Vec::new() };
+    let file: Box<dyn Read> = if is_compressed { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
     let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
     // Most lines are about other objects, and need not be parsed.
     let resource = format!("\"resource\":\"{}\"", id.plural);
@@ -165,7 +170,9 @@ mod tests {
         std::fs::write(dir.path().join("audit-2026-01-01T00-00-02.000.log"), rotated_events).unwrap();
         let same_user = event("3", "ben", "patch", ("a", 3)) + &event("4", "ben", "patch", ("a", 3));
         let ambiguous = event("5", "ben", "patch", ("a", 4)) + &event("6", "eve", "patch", ("a", 4));
-        std::fs::write(&log, same_user + &ambiguous + "torn {\n" + &event("7", "eve", "delete", ("a", 5))).unwrap();
+        let mut routine = flate2::read::GzEncoder::new(same_user.as_bytes(), flate2::Compression::fast());
+        std::io::copy(&mut routine, &mut File::create(routine_log_path(&log)).unwrap()).unwrap();
+        std::fs::write(&log, ambiguous + "torn {\n" + &event("7", "eve", "delete", ("a", 5))).unwrap();
         let updated = |second| update("kubectl-patch", second);
         let mut changes = [
             Change::new(Some(1), ChangeKind::Deleted, ""),

@@ -1,7 +1,7 @@
 //! The steps of the pipeline that read the HTTP request or write the HTTP response. The parent module calls them in
 //! order.
 
-use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
+use crate::audit::{AuditDetails, AuditRecord, Origin, RequestMetadata};
 use crate::flowcontrol::Classification;
 use crate::listeners::peer::{CertificateExpiry, Peer};
 use crate::metrics::RequestLabels;
@@ -195,6 +195,7 @@ pub(super) async fn authenticate_caller(
             source_ips: source_ips(parts, peer),
             user_agent: agent.to_owned(),
             details: details.clone(),
+            origin: Origin::Client,
         };
         context.record = server.access.auditor.start_record(metadata, &info.attributes);
     }
