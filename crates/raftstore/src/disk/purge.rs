@@ -20,6 +20,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// otherwise accumulate half a day of lease renewals.
 const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(2 * 3_600);
 
+/// Time without much growth of the log after which a burst of writes counts as over, and its write buffers are freed.
+const QUIET_PERIOD: Duration = Duration::from_secs(300);
+
 /// Interval at which a witness (a member that votes but stores no keys) checks whether the servers have received the
 /// entries that it keeps for them.
 const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -29,22 +32,24 @@ const WITNESS_PURGE_STEP: u64 = 1_000;
 
 /// Purges the log at startup and whenever it has grown, until the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
-    let mut flushed_index = None;
+    let (mut flushed_index, mut has_grown) = (None, false);
     loop {
         if let Err(error) = purge(&context, &log, &mut flushed_index).await {
             tracing::warn!(%error, "cannot purge the log, so it may exceed its limit until the next attempt");
         }
-        wait_for_purgeable_entries(&context, &log).await;
+        if context.is_witness {
+            wait_for_purgeable_entries(&context, &log).await;
+            continue;
+        }
+        let max_wait = if has_grown { QUIET_PERIOD } else { MAX_PURGE_INTERVAL };
+        has_grown = tokio::time::timeout(max_wait, log.wait_for_growth()).await.is_ok();
+        // Without an index, the next purge always flushes.
+        flushed_index = flushed_index.filter(|_| has_grown);
     }
 }
 
-/// Waits until the log has grown. A server waits at most `MAX_PURGE_INTERVAL`, and a witness only until the servers
-/// have received entries that it kept for them.
+/// Waits until a witness's log has grown, or until the servers have received entries that it kept for them.
 async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
-    if !context.is_witness {
-        let _ = tokio::time::timeout(MAX_PURGE_INTERVAL, log.wait_for_growth()).await;
-        return;
-    }
     let target_index = context.reports.replicated_index().unwrap_or_default() + WITNESS_PURGE_STEP;
     let is_reached = || context.reports.replicated_index() >= Some(target_index);
     while tokio::time::timeout(WITNESS_CHECK_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
