@@ -2,7 +2,7 @@
 //!
 //! Requests never wait for the disk: events that do not fit into the queue are dropped and counted.
 //!
-//! Routine events can have a second queue, thread and file. That file is compressed as it is written, so the events wear
+//! Routine events can have a second queue, thread and file. That file is compressed as it is written, so they wear
 //! the disk little, and it is rotated separately, so they push no other events out.
 
 use super::Sink;

@@ -11,7 +11,7 @@ const ORDINARY_ANNOTATIONS: [&str; 2] =
 const SENSITIVE_GROUPS: [&str; 2] = ["rbac.authorization.k8s.io", "certificates.k8s.io"];
 
 impl Event {
-    /// Returns true for the work of this server's controllers and scheduler, and for the reports of nodes and operators.
+    /// Returns true for the work of this server's controllers and scheduler, and the reports of nodes and operators.
     pub(super) fn is_routine(&self) -> bool {
         let (request, details) = (&self.attributes, self.details.lock());
         let is_ordinary = |key: &str| ORDINARY_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix));
