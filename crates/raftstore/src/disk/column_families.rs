@@ -3,7 +3,7 @@
 //! | family | key | value |
 //! |---|---|---|
 //! | default | the names in [`meta`] | small records |
-//! | log | index, big-endian | term, payload |
+//! | log | index, big-endian | term, payload; see also the `log_compression` module |
 //! | state | generation (4 bytes, big-endian), key | a [`KeyValue`] |
 //! | events | revision, big-endian | the revision's changed keys with their previous values |
 //!
@@ -37,8 +37,11 @@ pub(crate) const FORMAT: u32 = 1;
 /// the database, which they would mistake for an empty store.
 pub(crate) const WITNESS_FORMAT: u32 = 2;
 
+/// The format version of a server's database whose log may have compressed rows. Otherwise, it equals `FORMAT`.
+pub(crate) const COMPRESSED_LOG_FORMAT: u32 = 3;
+
 /// The newest version that can be opened.
-pub(crate) const NEWEST_FORMAT: u32 = WITNESS_FORMAT;
+pub(crate) const NEWEST_FORMAT: u32 = COMPRESSED_LOG_FORMAT;
 
 /// A column family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -325,6 +328,7 @@ pub(crate) fn decode_events(row: &[u8]) -> Result<Vec<KeyChange>, CorruptRow> {
 const BLANK_ENTRY: u8 = 0;
 const BATCH_ENTRY: u8 = 1;
 const MEMBERSHIP_ENTRY: u8 = 2;
+pub(crate) const COMPRESSED_ENTRY: u8 = 3;
 
 pub(crate) fn append_entry_row(row: &mut Vec<u8>, entry: &Entry) {
     row.extend_from_slice(&entry.log_id.leader_id.term.to_be_bytes());
@@ -356,6 +360,7 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
     payload + 128
 }
 
+/// Decodes a log row that is not compressed.
 pub(crate) fn decode_entry(index: u64, row: &[u8]) -> Result<Entry, CorruptRow> {
     let (term, rest) = row.split_first_chunk::<8>().ok_or(CorruptRow("log"))?;
     let (kind, payload) = rest.split_first().ok_or(CorruptRow("log"))?;

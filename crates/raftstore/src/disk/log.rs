@@ -3,15 +3,16 @@
 
 use crate::config::LogLimits;
 use crate::consensus::runtime::run_blocking;
-use crate::consensus::types::{Entry, LogId, TypeConfig, Vote};
-use crate::disk::column_families::{CorruptRow, Family, decode, decode_entry, encode, entry_size, meta, parse_index};
+use crate::consensus::types::{Entry, LogId, TypeConfig, Vote, log_id};
+use crate::disk::column_families::{CorruptRow, Family, decode, encode, entry_size, meta, parse_index};
+use crate::disk::log_compression::{Chain, MAX_CHAIN_ENTRIES, read_entries};
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-use rocksdb::{Direction, IteratorMode};
+use rocksdb::IteratorMode;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
@@ -57,6 +58,8 @@ struct State {
     synced_index: u64,
     /// Bytes of entries appended since the last purge was requested.
     growth_bytes: u64,
+    /// The compressed rows that were appended last.
+    chain: Chain,
 }
 
 impl Log {
@@ -67,7 +70,16 @@ impl Log {
         // Purged rows may still be in the database.
         let last = read_last_log_id(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
         let synced_index = last.map_or(0, |id| id.index);
-        let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, synced_index, growth_bytes: 0 };
+        let state = State {
+            vote,
+            purged,
+            last,
+            cache: VecDeque::new(),
+            cache_bytes: 0,
+            synced_index,
+            growth_bytes: 0,
+            chain: Chain::default(),
+        };
         let appended_index = Arc::new(AtomicU64::new(synced_index));
         Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, growth_notify: Arc::default(), appended_index })
     }
@@ -109,7 +121,11 @@ impl Log {
     fn read_blocking(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (missing_range, cached) = self.read_cache(range, max_bytes);
         let Some(missing_range) = missing_range else { return Ok(cached) };
-        let (mut entries, is_complete) = self.read_disk(missing_range, max_bytes)?;
+        let (mut entries, is_complete) = match self.read_disk(missing_range, max_bytes) {
+            // A concurrent purge may have dropped the start of a chain.
+            Err(_) if self.purged_index() >= Some(missing_range.0) => return self.read_blocking(range, max_bytes),
+            result => result?,
+        };
         if is_complete {
             entries.extend(cached);
         }
@@ -136,21 +152,15 @@ impl Log {
 
     /// Reads entries from disk. The second value is false if `max_bytes` cut the result short.
     fn read_disk(&self, (start, end): (u64, u64), max_bytes: usize) -> io::Result<(Vec<Entry>, bool)> {
-        let family = self.disk.family(Family::Log)?;
-        let from = start.to_be_bytes();
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for row in self.disk.db().iterator_cf(family, IteratorMode::From(&from, Direction::Forward)) {
-            let (key, value) = row.map_err(io::Error::other)?;
-            let index = parse_index(&key).map_err(io::Error::other)?;
-            if index >= end {
-                break;
-            }
+        for entry in read_entries(self.disk.db(), start..end)? {
             if bytes >= max_bytes {
                 return Ok((entries, false));
             }
-            bytes += value.len();
-            entries.push(decode_entry(index, &value).map_err(io::Error::other)?);
+            let entry = entry?;
+            bytes += entry_size(&entry);
+            entries.push(entry);
         }
         Ok((entries, true))
     }
@@ -189,8 +199,9 @@ fn read_last_log_id(disk: &Database) -> io::Result<Option<LogId>> {
     let family = disk.family(Family::Log)?;
     let Some(row) = disk.db().iterator_cf(family, IteratorMode::End).next() else { return Ok(None) };
     let (key, value) = row.map_err(io::Error::other)?;
-    let entry = parse_index(&key).and_then(|index| decode_entry(index, &value)).map_err(io::Error::other)?;
-    Ok(Some(entry.log_id))
+    // Only the term is read, because a purged row may have lost the start of its chain.
+    let term = value.first_chunk::<8>().ok_or(CorruptRow("log"))?;
+    Ok(Some(log_id(u64::from_be_bytes(*term), parse_index(&key)?)))
 }
 
 fn index_key(index: u64) -> Bytes {
@@ -267,7 +278,11 @@ impl RaftLogStorage<TypeConfig> for Log {
             for entry in entries {
                 last_index = entry.log_id.index;
                 self.appended_index.store(last_index, Ordering::SeqCst);
-                rows.push(RowChange::PutEntry(entry.clone()));
+                let compressed_row = if self.disk.compresses_log() { state.chain.compress(&entry) } else { None };
+                rows.push(match compressed_row {
+                    Some(row) => RowChange::Put(Family::Log, index_key(last_index), row),
+                    None => RowChange::PutEntry(entry.clone()),
+                });
                 state.push(entry);
             }
             if state.growth_bytes >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {
@@ -299,6 +314,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             .await?;
         let mut state = self.state.lock();
         state.remove_entries(|index| index >= first_removed);
+        state.chain = Chain::default();
         state.last = state.last.min(last.or(state.purged));
         state.synced_index = state.synced_index.min(first_removed.saturating_sub(1));
         Ok(())
@@ -312,12 +328,14 @@ impl RaftLogStorage<TypeConfig> for Log {
             state.remove_entries(|index| index <= last_purged.index);
             state.synced_index = state.synced_index.max(last_purged.index);
         }
+        // The first remaining entry may need the rows before it.
+        let kept_rows = if self.disk.compresses_log() { MAX_CHAIN_ENTRIES - 1 } else { 0 };
+        let last_dropped = last_purged.index.checked_sub(kept_rows);
+        let mut rows = vec![meta_row(meta::PURGED, &last_purged)];
+        rows.extend(last_dropped.map(|index| RowChange::DropUpTo(Family::Log, index_key(index))));
         // openraft waits for this call in its main task, so waiting for a slow disk here could cost a leader its lease.
         // No sync is needed: the write-ahead log preserves the order of writes.
-        self.disk.write_unsynced(vec![
-            meta_row(meta::PURGED, &last_purged),
-            RowChange::DropUpTo(Family::Log, index_key(last_purged.index)),
-        ]);
+        self.disk.write_unsynced(rows);
         Ok(())
     }
 }
@@ -331,7 +349,6 @@ impl From<CorruptRow> for io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::types::log_id;
     use openraft::EntryPayload;
 
     #[test]
@@ -344,6 +361,7 @@ mod tests {
             cache_bytes: 0,
             synced_index: 0,
             growth_bytes: 0,
+            chain: Chain::default(),
         };
         let last_index = 2 * CACHE_ENTRIES as u64;
         for index in 1..=last_index {

@@ -12,6 +12,7 @@ pub(crate) mod column_families;
 pub(crate) mod data_dir;
 pub(crate) mod disk_space;
 pub(crate) mod log;
+pub(crate) mod log_compression;
 pub(crate) mod purge;
 
 use crate::consensus::runtime::raise_thread_priority;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use rocksdb::{DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::oneshot;
@@ -121,6 +123,7 @@ pub(crate) struct Database {
     /// order.
     held_rows: Mutex<Option<AppliedRows>>,
     thread: Option<JoinHandle<()>>,
+    compresses_log: AtomicBool,
     /// A callback that runs after each flush. Only simulations set it.
     pub(crate) on_flush: Option<Box<dyn Fn() + Send + Sync>>,
 }
@@ -157,8 +160,14 @@ impl Database {
     ) -> (Self, Writer) {
         let db = Arc::new(db);
         let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default(), row_buffer: Vec::new() };
-        let database =
-            Self { db, jobs: Some(Box::new(jobs)), held_rows: Mutex::default(), thread: None, on_flush: None };
+        let database = Self {
+            db,
+            jobs: Some(Box::new(jobs)),
+            held_rows: Mutex::default(),
+            thread: None,
+            compresses_log: AtomicBool::new(false),
+            on_flush: None,
+        };
         (database, writer)
     }
 
@@ -170,6 +179,17 @@ impl Database {
     /// Returns a family's handle for reads.
     pub(crate) fn family(&self, family: Family) -> std::io::Result<&rocksdb::ColumnFamily> {
         family.handle(&self.db)
+    }
+
+    /// Compresses the log entries that are appended from now on. The row with the format version that allows this must
+    /// have been queued.
+    pub(crate) fn enable_log_compression(&self) {
+        self.compresses_log.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns true if the log may have compressed rows.
+    pub(crate) fn compresses_log(&self) -> bool {
+        self.compresses_log.load(Ordering::SeqCst)
     }
 
     /// Queues rows to be synced. `on_written` runs afterwards on the writer thread.

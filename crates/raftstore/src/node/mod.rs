@@ -29,7 +29,9 @@ use crate::consensus::reports::{self, MemberReports, Reports};
 use crate::consensus::runtime::RaftRuntime;
 use crate::consensus::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Raft};
 use crate::consensus::witness;
-use crate::disk::column_families::{self, FORMAT, Family, Identity, NEWEST_FORMAT, WITNESS_FORMAT, meta};
+use crate::disk::column_families::{
+    self, COMPRESSED_LOG_FORMAT, FORMAT, Family, Identity, NEWEST_FORMAT, WITNESS_FORMAT, meta,
+};
 use crate::disk::disk_space::{self, DiskSpace, FullDisks};
 use crate::disk::log::Log;
 use crate::disk::purge;
@@ -56,7 +58,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -84,6 +86,9 @@ pub(crate) struct Platform<A> {
 /// A running member.
 pub struct RaftStore {
     pub(crate) context: Arc<MemberContext>,
+    /// The reference is weak, so that a shutdown closes the database.
+    database: Weak<Database>,
+    identity: Identity,
     barrier: ReadBarrier,
     members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     advertise: Member,
@@ -142,12 +147,14 @@ impl RaftStore {
     {
         let Platform { runtime, disk, metrics, connector, address, accept } = platform;
         let identity = load_identity(&config, &disk).await?;
+        let database = Arc::downgrade(&disk);
         let (proposals, proposal_receiver) = proposal_queue();
         let log = Log::open(disk.clone(), config.log).map_err(|error| damaged_error(&config.data_dir, error))?;
         let handle = runtime.handle().clone();
         let peers =
             Peers::new(connector, handle.clone(), &identity, config.timing).map_err(StartError::InvalidConfig)?;
-        let context = start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers), &handle).await?;
+        let context =
+            start_raft(&config, identity.clone(), (disk, log.clone()), metrics, (proposals, peers), &handle).await?;
         let context = Arc::new(context);
         let (barrier, barrier_receiver) = read_barrier();
         let members_sender = watch::Sender::new(Arc::new(membership::members(&context)));
@@ -175,7 +182,7 @@ impl RaftStore {
         }
         tasks.spawn(runtime.keep_running());
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
-        let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
+        let store = Arc::new(Self { context, database, identity, barrier, members, advertise, address, stop, tasks });
         let weak_store = Arc::downgrade(&store);
         let expiry = supervised_task("expiry", &store.context, move |context| {
             expire::run(weak_store.clone(), context.replica.deadlines().clone(), context.leadership.subscribe())
@@ -360,6 +367,18 @@ impl RaftStore {
         Box::pin(data_health::compare_data(&self.context))
     }
 
+    /// Compresses this server's log from now on, also after a restart. This changes the format of the data directory
+    /// for good, so version 0.2 can no longer open it. Has no effect on a witness.
+    pub fn enable_log_compression(&self) {
+        let Some(disk) = self.database.upgrade() else { return };
+        if !self.context.is_witness && !disk.compresses_log() {
+            // The write-ahead log preserves the order of writes, so no compressed row survives a crash without this.
+            let identity = Identity { format: COMPRESSED_LOG_FORMAT, ..self.identity.clone() };
+            disk.write_unsynced(vec![identity_row(&identity)]);
+            disk.enable_log_compression();
+        }
+    }
+
     /// Returns this member's ID.
     pub fn id(&self) -> MemberId {
         self.context.id
@@ -538,7 +557,7 @@ async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, Sta
     let found = read_identity(disk.db(), &config.data_dir)?;
     let format = if config.advertise.is_witness() { WITNESS_FORMAT } else { FORMAT };
     let mut identity = match (found, &config.cluster, config.id) {
-        (Some(found), ..) if found.format != format => {
+        (Some(found), ..) if (found.format == WITNESS_FORMAT) != config.advertise.is_witness() => {
             let found = if found.format == WITNESS_FORMAT { "a witness" } else { "a server" };
             return Err(StartError::WrongRole { path: config.data_dir.clone(), found });
         }
@@ -561,11 +580,16 @@ async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, Sta
         return Err(StartError::InvalidConfig(format!("{} is not a member id", identity.member)));
     }
     identity.runs = identity.runs.wrapping_add(1);
-    let row =
-        RowChange::Put(Family::Meta, Bytes::from_static(meta::IDENTITY), column_families::encode(&identity).into());
-    let result = disk.write_and_sync(vec![row]).await;
+    let result = disk.write_and_sync(vec![identity_row(&identity)]).await;
     result.map_err(|error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() })?;
+    if identity.format == COMPRESSED_LOG_FORMAT {
+        disk.enable_log_compression();
+    }
     Ok(identity)
+}
+
+fn identity_row(identity: &Identity) -> RowChange {
+    RowChange::Put(Family::Meta, Bytes::from_static(meta::IDENTITY), column_families::encode(identity).into())
 }
 
 /// Loads the data on disk and starts Raft with it.

@@ -7,8 +7,9 @@ use super::apply::{Commit, apply};
 use super::state::{FIRST_REVISION, State};
 use crate::consensus::types::{LogId, Membership};
 use crate::disk::column_families::{
-    AppliedRecord, Family, KeyChange, decode, decode_entry, decode_events, decode_value, meta, parse_index, state_key,
+    AppliedRecord, Family, KeyChange, decode, decode_events, decode_value, meta, parse_index, state_key,
 };
+use crate::disk::log_compression::read_entries;
 use crate::disk::{Database, RowChange};
 use crate::model::{Event, KeyValue, Revision};
 use openraft::{EntryPayload, LogIdOptionExt};
@@ -52,10 +53,8 @@ pub(crate) fn apply_log(
     applied: AppliedRecord,
 ) -> io::Result<(State, Membership, Option<LogId>)> {
     let (mut membership, mut last_log_id) = (applied.membership, applied.last);
-    let from = last_log_id.next_index().to_be_bytes();
-    for row in db.iterator_cf(Family::Log.handle(db)?, IteratorMode::From(&from, Direction::Forward)) {
-        let (key, value) = row.map_err(io::Error::other)?;
-        let entry = decode_entry(parse_index(&key)?, &value)?;
+    for entry in read_entries(db, last_log_id.next_index()..u64::MAX)? {
+        let entry = entry?;
         if entry.log_id.index != last_log_id.next_index() {
             return Err(io::Error::other(format!("entry {} of the log is missing", last_log_id.next_index())));
         }

@@ -7,6 +7,7 @@ use crate::consensus::types::{Membership, log_id};
 use crate::disk::column_families::{
     decode, decode_entry, decode_events, decode_value, encode_entry, encode_events, encode_value,
 };
+use crate::disk::log_compression::Chain;
 use crate::model::{Event, Guard, KeyValue, Op, Txn};
 use crate::net::codec::{
     append_from_wire, append_response_from_wire, append_to_wire, vote_from_wire, vote_request_from_wire,
@@ -120,6 +121,11 @@ fn seeds() -> Vec<Sample<Reader>> {
         ("a snapshot", READ_SNAPSHOT_CHUNK, chunk.encode_to_vec()),
         ("transactions", READ_BATCH, batch.to_vec()),
         ("a log row", |b| result_text(decode_entry(4, b)), encode_entry(&entry).to_vec()),
+        (
+            "a compressed log row",
+            |b| result_text(Chain::default().decode(4, b)),
+            Chain::default().compress(&entry).unwrap().to_vec(),
+        ),
         ("a state row", |b| result_text(decode_value(b"k", b)), encode_value(&value).to_vec()),
         ("an event row", |b| result_text(decode_events(b)), encode_events(&[event]).to_vec()),
     ];

@@ -6,20 +6,28 @@
 
 use crate::consensus::batch::Batch;
 use crate::consensus::types::{Entry, Member, MemberId, Membership, Vote, log_id};
-use crate::disk::column_families::{self, AppliedRecord, decode, decode_entry, encode, encode_entry};
+use crate::disk::column_families::{self, AppliedRecord, Family, decode, decode_entry, encode, encode_entry};
+use crate::disk::log_compression::Chain;
+use crate::model::{Op, Txn};
 use crate::net::codec::{
     append_from_wire, append_response_from_wire, append_response_to_wire, append_to_wire, vote_request_from_wire,
     vote_request_to_wire, vote_response_from_wire, vote_response_to_wire,
 };
+use crate::node::{Config, RaftStore, read_identity};
+use crate::state_machine::load::apply_log;
+use crate::state_machine::state::State;
+use crate::store::Store;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
+use prometheus_client::registry::Registry;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::time::Duration;
 
 // All numbers differ, and some need two bytes, so that a swapped field or another integer encoding changes the result.
 const TERM: u64 = 300;
@@ -89,6 +97,19 @@ fn log_rows_keep_their_encoding() {
         let row = encode_entry(&entry);
         assert_bytes(&row, expected_hex);
         assert_eq!(decode_entry(entry.log_id.index, &row).unwrap(), entry);
+    }
+}
+
+#[test]
+fn compressed_log_rows_stay_readable() {
+    let rows: [(&[u8], &str); 2] = [
+        (b"\x03\x00\x05\xd4\xa5\xad\xc0\x0f\x50batch", "batch"),
+        (b"\x03\x01\x0e\x97\xae\xab\xf7\x02\x01\x05\x00\x90 repeated", "batch repeated"),
+    ];
+    let mut chain = Chain::default();
+    for (index, (row, batch)) in (INDEX..).zip(rows) {
+        let expected = Entry { log_id: log_id(TERM, index), payload: EntryPayload::Normal(Batch(batch.into())) };
+        assert_eq!(chain.decode(index, &[&TERM.to_be_bytes()[..], row].concat()).unwrap(), expected);
     }
 }
 
@@ -164,5 +185,36 @@ fn a_write_ahead_log_with_padding_is_recovered() {
     for open in [column_families::open_read_only, column_families::open] {
         let db = open(dir.path()).unwrap();
         assert!((0..40_u8).all(|key| db.get([key]).unwrap() == Some(vec![key; 300])));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_format_changes_only_when_compression_is_enabled() {
+    let dir = tempfile::TempDir::new().unwrap();
+    for (key, enables_compression, expected_format) in [("a", false, 1), ("b", true, 3), ("c", false, 3)] {
+        let store = RaftStore::start(Config::for_single_member(dir.path()), &mut Registry::default()).await.unwrap();
+        store.init_cluster().await.unwrap();
+        if enables_compression {
+            store.enable_log_compression();
+        }
+        let put = Op::Put { key: key.into(), value: key.into(), revision_offset: None, lease: 0, ttl: None };
+        store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
+        store.shutdown().await;
+        // Raft's tasks release the database in the background.
+        let reopen = async {
+            loop {
+                match column_families::open(dir.path()) {
+                    Ok(db) => break db,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        drop(store);
+        let db = tokio::time::timeout(Duration::from_secs(60), reopen).await.unwrap();
+        assert_eq!(read_identity(&db, dir.path()).unwrap().unwrap().format, expected_format);
+        let mut rows = db.iterator_cf(Family::Log.handle(&db).unwrap(), rocksdb::IteratorMode::Start);
+        assert_eq!(rows.all(|row| decode_entry(0, &row.unwrap().1).is_ok()), expected_format == 1);
+        let (state, ..) = apply_log(&db, State::default(), AppliedRecord::default()).unwrap();
+        assert!(state.map.contains_key(&b"a"[..]) && state.map.contains_key(key.as_bytes()));
     }
 }

@@ -163,6 +163,10 @@ impl Cluster {
             UnboundedReceiverStream::new(incoming),
         );
         let store = store.await.expect("the member starts");
+        // Some members start with a plain log, and change its format after a restart.
+        if self.database_count % 3 != 1 {
+            store.enable_log_compression();
+        }
         let run = Run { id, is_witness, store, disk: disk.clone(), database, crash_token, is_ready: Arc::default() };
         self.disks.insert(id, disk);
         self.checked_revisions.remove(&id);

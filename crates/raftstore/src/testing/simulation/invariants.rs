@@ -2,7 +2,8 @@
 
 use super::disk::{Disk, Rows};
 use crate::consensus::types::{Entry, LogId, MemberId, TypeConfig, Vote, log_id};
-use crate::disk::column_families::{AppliedRecord, Family, decode, decode_entry, meta, parse_index};
+use crate::disk::column_families::{AppliedRecord, Family, decode, decode_entry, encode_entry, meta, parse_index};
+use crate::disk::log_compression::{Chain, chain_start};
 use crate::model::Revision;
 use crate::platform::DiskChange;
 use bytes::Bytes;
@@ -40,6 +41,15 @@ impl Rows {
         let row = self.get(Family::Log, &index.to_be_bytes()[..]);
         let purged = || self.purged().filter(|purged| purged.index == index).map(|purged| purged.leader_id.term);
         row.and_then(|row| row.first_chunk().map(|term| u64::from_be_bytes(*term))).or_else(purged)
+    }
+
+    /// Decodes a new log row with the help of the rows before it.
+    fn decode_log_row(&self, index: u64, row: &[u8]) -> Option<Entry> {
+        let mut chain = Chain::default();
+        for earlier_index in chain_start(index, row)..index {
+            chain.decode(earlier_index, self.get(Family::Log, &earlier_index.to_be_bytes())?).ok()?;
+        }
+        chain.decode(index, row).ok()
     }
 
     /// Returns true if the entry is in the log, or has already been applied to the state.
@@ -95,21 +105,23 @@ impl Invariants {
     /// Checks Raft's log matching property: entries with the same index and term are equal, and so are all entries
     /// before them.
     fn check_log_matching(&mut self, member: MemberId, rows: &Rows, key: &Bytes, row: &Bytes) {
-        let Ok(entry) = parse_index(key).and_then(|index| decode_entry(index, row)) else {
+        let Some(entry) = parse_index(key).ok().and_then(|index| rows.decode_log_row(index, row)) else {
             return self.add_violation(format!("member {member} writes a damaged entry"));
         };
+        // Members compress the same entry differently.
+        let row = encode_entry(&entry);
         let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
         let previous_term = index.checked_sub(1).and_then(|previous_index| rows.term_at(previous_index));
         match self.entries.get_mut(&(term, index)) {
             Some(existing) => {
                 let differs =
-                    existing.row != *row || existing.previous_term.zip(previous_term).is_some_and(|(a, b)| a != b);
+                    existing.row != row || existing.previous_term.zip(previous_term).is_some_and(|(a, b)| a != b);
                 existing.previous_term = existing.previous_term.or(previous_term);
                 if differs {
                     self.add_violation(format!("member {member} has a different entry {index} of term {term}"));
                 }
             }
-            None => drop(self.entries.insert((term, index), WrittenEntry { previous_term, row: row.clone() })),
+            None => drop(self.entries.insert((term, index), WrittenEntry { previous_term, row })),
         }
     }
 

@@ -205,6 +205,10 @@ async fn member_process() {
     let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS_ENV).unwrap()).unwrap();
     HOLDS_FEW_ROWS.store(settings.holds_few_rows, Ordering::Relaxed);
     let store = RaftStore::start(settings.config(), &mut Registry::default()).await.unwrap();
+    // One member keeps a plain log, so that the faults hit both formats.
+    if store.id() != 2 {
+        store.enable_log_compression();
+    }
     // Remove the socket that the previous run left behind.
     let _ = std::fs::remove_file(&settings.socket);
     let listener = UnixListener::bind(&settings.socket).unwrap();
