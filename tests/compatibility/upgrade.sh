@@ -202,9 +202,7 @@ switch_program() {
 upgrade_hosts() {
   local host
   for host in "${servers[@]}"; do
-    if [ "$old_level" = 1 ]; then
-      eventually "the level stays while $host is old" fails_with "does not support level" finalize
-    fi
+    eventually "the level stays while $host is old" fails_with "does not support level" finalize
     switch_program "$host" "$KYBERN"
     if [ "$old_level" = 1 ]; then check_held_back "$host"; else check_served "$host"; fi
   done

@@ -291,6 +291,19 @@ impl Server {
         Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
     }
 
+    /// Makes the store compress its log as soon as the feature level rules out a rollback.
+    fn compress_log_once_allowed(&self, stop: &CancellationToken) -> JoinHandle<()> {
+        let (api, store) = (self.transport.clone(), self.store.clone());
+        supervise::spawn("log-compression", stop, move |stop| {
+            let (api, store) = (api.clone(), store.clone());
+            async move {
+                if stop.run_until_cancelled(level::wait_for(api, level::COMPRESSED_LOG)).await.is_some() {
+                    store.enable_log_compression();
+                }
+            }
+        })
+    }
+
     /// Returns the controller that applies the files in this server's manifests directory.
     fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
         let api = self.transport.clone();
@@ -343,6 +356,7 @@ impl Server {
         let (api, name) = (self.transport.clone(), self.config.name.clone());
         let node_role_task =
             supervise::spawn("node-role", &stop, move |stop| super::node_role::run(api.clone(), name.clone(), stop));
+        let compression_task = self.compress_log_once_allowed(&stop);
         let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
@@ -375,7 +389,7 @@ impl Server {
         stop.cancel();
         for task in started_tasks
             .into_iter()
-            .chain([key_receiver_task, node_role_task, snapshot_task, startup_task])
+            .chain([key_receiver_task, node_role_task, compression_task, snapshot_task, startup_task])
             .chain(key_encryption_task)
             .chain(audit_webhook_task)
         {

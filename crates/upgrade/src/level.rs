@@ -6,14 +6,20 @@ use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::error::Reason;
 use kybern_api::feature_level::{self, DEFAULT_BINDING_PREFIX, FIELD, NAME, NAMESPACE};
+use kybern_client::informer::Informer;
+use kybern_client::store::Item;
 use kybern_client::transport::{APPLY_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::json;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// The level from which only the hashes of server join tokens are stored.
 pub const HASHED_SERVER_TOKENS: u32 = 2;
+/// The level from which servers compress their Raft logs.
+pub const COMPRESSED_LOG: u32 = 3;
 /// The highest level that this version supports.
-pub const MAX_SUPPORTED_LEVEL: u32 = HASHED_SERVER_TOKENS;
+pub const MAX_SUPPORTED_LEVEL: u32 = COMPRESSED_LOG;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 fn secrets() -> Resource {
@@ -75,6 +81,15 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
     result.map(drop).context("cannot raise the cluster's feature level")
 }
 
+/// Waits until the agreed level is at least `level`.
+pub async fn wait_for(api: Arc<dyn Transport>, level: u32) {
+    let cancel = CancellationToken::new();
+    let _cancel_on_drop = cancel.clone().drop_guard();
+    let informer = Informer::start(api, secrets(), selection(), None, cancel);
+    let level_of = |secret: &Item| feature_level::parse(&secret.object.tree().ok()?);
+    informer.wait_until(|store| store.iter().any(|secret| level_of(secret) >= Some(level))).await;
+}
+
 /// Checks whether this version can work with the cluster's data.
 ///
 /// # Errors
@@ -130,6 +145,17 @@ mod tests {
         }
         let error = check_cluster_level(api.as_ref()).await.unwrap_err().to_string();
         assert!(error.contains("install a newer version"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn waiting_for_a_level_ends_only_when_it_is_reached() {
+        let server = TestServer::start().await;
+        let mut wait = std::pin::pin!(wait_for(server.admin(), COMPRESSED_LOG));
+        for level in [COMPRESSED_LOG - 1, COMPRESSED_LOG] {
+            assert!(tokio::time::timeout(RETRY_INTERVAL / 10, &mut wait).await.is_err());
+            raise(server.admin().as_ref(), level).await.unwrap();
+        }
+        wait.await;
     }
 
     #[tokio::test]
