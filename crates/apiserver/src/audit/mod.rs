@@ -246,7 +246,11 @@ impl AuditRecord {
     }
 
     fn should_emit(&self, stage: Stage) -> bool {
-        let is_notable = matches!(self.event.code, 401 | 403) || self.event.impersonated_user.is_some();
+        // Admission rejects all Events about the pods in a terminating namespace.
+        let is_authorized_event =
+            self.event.attributes.resource == "events" && matches!(self.event.decision, Some(("allow", _)));
+        let is_denied = matches!(self.event.code, 401 | 403) && !is_authorized_event;
+        let is_notable = is_denied || self.event.impersonated_user.is_some();
         !self.config.omit_stages.contains(stage) && (!self.is_exempt || is_notable)
     }
 

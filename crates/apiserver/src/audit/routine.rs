@@ -30,10 +30,12 @@ impl Event {
         }
         let is_program = request.user.node_name().is_some() || request.user.name.starts_with("system:serviceaccount:");
         let is_lease = request.group == "coordination.k8s.io" && request.resource == "leases";
+        // The addresses in the status of these kinds direct traffic (CVE-2020-8554).
+        let has_addresses = ["services", "ingresses", "gateways"].contains(&request.resource.as_str());
         is_program
             && match request.verb.as_str() {
                 "get" => is_lease,
-                "update" | "patch" => is_lease || request.subresource == "status",
+                "update" | "patch" => is_lease || (request.subresource == "status" && !has_addresses),
                 "delete" => request.group.is_empty() && request.resource == "pods" && details.was_terminating,
                 _ => false,
             }
