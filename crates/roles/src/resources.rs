@@ -39,7 +39,10 @@ impl CgroupFiles {
         let usage: usize = read(cgroup, self.usage).trim().parse().ok()?;
         let stat = read(cgroup, "memory.stat");
         let reclaimable: usize = self.reclaimable.iter().filter_map(|name| field(&stat, name)).sum();
-        Some(self.limit(cgroup)?.saturating_sub(usage.saturating_sub(reclaimable)))
+        let limit = self.limit(cgroup)?;
+        // Version 1 does not tell which kernel memory is a cache, so assume it for all above a plausible share.
+        let kernel: usize = read(cgroup, "memory.kmem.usage_in_bytes").trim().parse().unwrap_or(0);
+        Some(limit.saturating_sub(usage.saturating_sub(reclaimable + kernel.saturating_sub(limit / 8))))
     }
 }
 
@@ -168,8 +171,9 @@ mod tests {
         let files = [
             ("memory/memory.limit_in_bytes", "1000\n"),
             ("memory/memory.usage_in_bytes", "900\n"),
+            ("memory/memory.kmem.usage_in_bytes", "175\n"),
             ("memory/memory.stat", "inactive_file 1\ntotal_inactive_file 200\n"),
         ];
-        assert_eq!(limit_and_available("4:memory:/docker/1\n0::/\n", &files), (1000, 300));
+        assert_eq!(limit_and_available("4:memory:/docker/1\n0::/\n", &files), (1000, 350));
     }
 }

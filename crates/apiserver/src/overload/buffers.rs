@@ -22,8 +22,10 @@ impl BufferBudget {
         Self { capacity, used_by_user: Mutex::default() }
     }
 
-    /// Returns an empty reservation.
+    /// Returns an empty reservation. A namespace's service accounts count as one user, because its users can add more.
     pub(crate) fn reservation(self: &Arc<Self>, user: &str) -> Reservation {
+        let namespace = user.rsplit_once(':').filter(|_| user.starts_with("system:serviceaccount:"));
+        let user = namespace.map_or(user, |(prefix, _)| prefix);
         Reservation { budget: self.clone(), user: user.to_owned(), bytes: 0 }
     }
 }

@@ -16,6 +16,7 @@ use crate::request::info::Verb;
 use crate::response::body::Body;
 use buffers::BufferBudget;
 use bytes::Bytes;
+use kybern_api::environment::Lister;
 use kybern_api::error::Status;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -91,10 +92,17 @@ enum Priority {
 }
 
 impl Priority {
-    fn of(request: &AuthorizedRequest, resource: &Resource, body_bytes: usize) -> Self {
+    fn of(request: &AuthorizedRequest, resource: &Resource, body_bytes: usize, stored_bytes: Option<usize>) -> Self {
         let def = resource.def();
         let is_review = def.verbs.iter().all(|verb| verb == "create");
         match (request.verb, request.attributes.subresource.as_str()) {
+            // These verbs can create an object too.
+            (Verb::Update | Verb::Patch, _) if stored_bytes.is_none() => Self::Normal,
+            (Verb::Update, _)
+                if body_bytes > SMALL_BODY_BYTES && body_bytes <= stored_bytes.unwrap_or(0) + SMALL_BODY_BYTES =>
+            {
+                Self::Small
+            }
             _ if body_bytes > SMALL_BODY_BYTES => Self::Normal,
             (Verb::Create, "") if !is_review => Self::Normal,
             (Verb::Create | Verb::Delete | Verb::DeleteCollection, _) | (_, "scale") => Self::Essential,
@@ -117,6 +125,7 @@ pub(crate) struct OverloadGuard {
     last_sample: Mutex<Option<(Instant, ResourceSample)>>,
     /// The memory to keep free, in bytes.
     reserve: usize,
+    memory_limit: usize,
     max_body_bytes: usize,
     /// Limits the bytes that wait in memory, on their way from or to a client.
     pub(crate) buffers: Arc<BufferBudget>,
@@ -134,6 +143,7 @@ impl OverloadGuard {
             probe: config.resource_probe.clone(),
             last_sample: Mutex::default(),
             reserve: (memory / 8).min(MAX_RESERVE_BYTES),
+            memory_limit: memory,
             max_body_bytes,
             buffers: Arc::new(BufferBudget::new((memory / 16).max(2 * max_body_bytes))),
             processing: Semaphore::new((memory / 256).max(max_body_bytes)),
@@ -148,12 +158,13 @@ impl OverloadGuard {
     /// 429 during a shortage, and the errors of [`read_body`].
     pub(crate) async fn admit(
         &self,
+        lister: &dyn Lister,
         request: &AuthorizedRequest,
         resource: &Resource,
         body: Body,
     ) -> Result<(Bytes, WritePermit<'_>), Status> {
-        let user = &request.attributes.user;
-        let is_node = user.node_name().is_some();
+        let (attributes, user) = (&request.attributes, &request.attributes.user);
+        let is_node = user.node_name().is_some() && attributes.resource != "events";
         let is_small = http_body::Body::size_hint(&body).upper().is_some_and(|size| size <= SMALL_BODY_BYTES as u64);
         let (bytes, buffer) = if is_node || is_small {
             (read_body(body, self.max_body_bytes).await?, None)
@@ -162,12 +173,20 @@ impl OverloadGuard {
             let bytes = Box::pin(reservation.read_body(body, self.max_body_bytes)).await?;
             (bytes.ok_or_else(|| self.reject(Shortage::Backlog))?, Some(reservation))
         };
-        let priority = if is_node { Priority::Essential } else { Priority::of(request, resource, bytes.len()) };
-        self.check(priority)?;
-        if is_node || bytes.len() <= SMALL_BODY_BYTES {
+        if is_node {
             return Ok((bytes, WritePermit::default()));
         }
-        let turn = self.processing.acquire_many(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        let stored = || lister.get(&attributes.group, &attributes.resource, &attributes.namespace, &attributes.name);
+        let is_change = matches!(request.verb, Verb::Update | Verb::Patch);
+        let stored_bytes = is_change.then(stored).flatten().map(|object| object.bytes.len());
+        let priority = Priority::of(request, resource, bytes.len(), stored_bytes);
+        self.check(priority)?;
+        // Even a small patch decodes the whole object.
+        let cost = bytes.len().max(stored_bytes.unwrap_or(0)).min(self.max_body_bytes);
+        if priority == Priority::Essential || cost <= SMALL_BODY_BYTES {
+            return Ok((bytes, WritePermit::default()));
+        }
+        let turn = self.processing.acquire_many(u32::try_from(cost).unwrap_or(u32::MAX));
         let permit = Box::pin(tokio::time::timeout(MAX_QUEUE_TIME, turn)).await;
         self.check(priority)?;
         let permit = permit.ok().and_then(Result::ok).ok_or_else(|| self.reject(Shortage::Backlog))?;
@@ -177,12 +196,16 @@ impl OverloadGuard {
     /// Checks a request of a controller. One small object can make controllers create any number of pods.
     ///
     /// # Errors
-    /// 429 for a new pod once half of the memory reserve is used.
+    /// 429 for a new pod once half of the memory reserve is used, unless other programs have taken the memory.
     pub(crate) fn admit_in_process(&self, request: &AuthorizedRequest) -> Result<(), Status> {
         let attributes = &request.attributes;
         let is_new_pod =
             request.verb == Verb::Create && attributes.resource == "pods" && attributes.subresource.is_empty();
-        if is_new_pod && self.sample().is_some_and(|sample| sample.available_memory < self.reserve / 2) {
+        if is_new_pod
+            && self
+                .sample()
+                .is_some_and(|sample| sample.available_memory < self.reserve / 2 && self.is_main_user(sample))
+        {
             return Err(self.reject(Shortage::Memory));
         }
         Ok(())
@@ -193,6 +216,11 @@ impl OverloadGuard {
         let last_seen = self.last_seen.lock();
         let ages = last_seen.iter().map(|(shortage, time)| (*shortage, time.elapsed()));
         ages.filter(|(_, age)| *age < REPORT_PERIOD).collect()
+    }
+
+    /// Returns true if the server itself, rather than other programs, has taken much of the memory.
+    fn is_main_user(&self, sample: ResourceSample) -> bool {
+        sample.own_memory >= self.memory_limit / 4
     }
 
     fn check(&self, priority: Priority) -> Result<(), Status> {

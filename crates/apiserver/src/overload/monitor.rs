@@ -46,7 +46,7 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
         if sample.available_memory < guard.reserve {
             guard.record(Shortage::Memory);
             server.storage.caches.shorten_windows(SHORT_WINDOW_SECONDS);
-            if sample.own_memory >= server.config.memory_limit / 4 && lease_age >= RENEW_INTERVAL {
+            if guard.is_main_user(sample) && lease_age >= RENEW_INTERVAL {
                 renew(&server, &writer).await;
             }
         }

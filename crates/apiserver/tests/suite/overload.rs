@@ -62,6 +62,8 @@ async fn a_shortage_spares_reads_deletions_and_leases() {
         probe.set(sample).await;
         let rejected = server.call("POST", CONFIG_MAPS, &objects::config_map("b", "")).await;
         assert_eq!((rejected.code, rejected.headers.contains_key("retry-after")), (429, true));
+        let lease = json!({"metadata": {"name": "new"}});
+        assert_eq!(server.call("PUT", &format!("{LEASES}/new"), &lease).await.code, 429);
         let label = json!({"metadata": {"labels": {"a": "b"}}});
         for (method, path, body, code) in [
             ("PATCH", CONFIG_MAPS, &label, patch_code),

@@ -151,8 +151,8 @@ impl Cluster {
             log: if is_witness { LogLimits::for_witness(usage(false)) } else { self.log_limits },
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
-            // The clients renew their markers like leases.
             write_buffer_bytes: crate::WRITE_BUFFER_BYTES,
+            // The clients renew their markers like leases.
             lease_prefixes: vec![MARKER_PREFIX.into()],
         };
         let database = Arc::downgrade(&inline_database.database);
