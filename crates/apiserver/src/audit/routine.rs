@@ -15,8 +15,11 @@ impl Event {
     pub(super) fn is_routine(&self) -> bool {
         let (request, details) = (&self.attributes, self.details.lock());
         let is_ordinary = |key: &str| ORDINARY_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix));
-        // Controllers often lose a race against a deletion or an update.
-        if !matches!(self.code, 200..300 | 404 | 409)
+        // Controllers often lose a race against a deletion or an update, and they retry what a quota or a terminating
+        // namespace rejects.
+        let is_retried =
+            self.is_from_component && matches!((self.code, &self.decision), (403 | 429, Some(("allow", _))));
+        if !(matches!(self.code, 200..300 | 404 | 409) || is_retried)
             || self.impersonated_user.is_some()
             || !details.annotations_at(self.level).all(|(key, _)| is_ordinary(key))
             || SENSITIVE_GROUPS.contains(&request.group.as_str())
