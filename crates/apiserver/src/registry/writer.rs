@@ -301,9 +301,10 @@ impl ObjectWriter<'_> {
         Context { def: self.resource.def(), subresource: self.subresource, now: self.auth.now, service_families }
     }
 
-    /// Updates the managed fields, unless this is an apply, which has already updated them.
+    /// Updates the managed fields, unless this is an apply, which has already updated them. As in Kubernetes, no manager
+    /// owns the fields that a binding sets.
     fn update_managed_fields(&self, obj: &mut Value, old: Option<&Value>) -> Result<(), Status> {
-        if self.options.is_apply {
+        if self.options.is_apply || self.subresource == "binding" {
             return Ok(());
         }
         field_ownership::update_managed_fields(

@@ -57,7 +57,11 @@ pub(crate) async fn bind(
         }
         Ok(apply_binding(stored, binding, node, auth.now))
     };
-    let writer = ObjectWriter { skips_admission: true, ..object_writer(server, auth, resource, &options) };
+    let writer = ObjectWriter {
+        subresource: "binding",
+        skips_admission: true,
+        ..object_writer(server, auth, resource, &options)
+    };
     writer.update(name, &mut change).await?;
     Ok(body::created_status())
 }

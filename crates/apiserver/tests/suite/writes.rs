@@ -236,6 +236,23 @@ async fn a_binding_cannot_set_what_an_update_cannot() {
 }
 
 #[tokio::test]
+async fn both_routes_bind_a_pod_without_adding_a_field_manager() {
+    let server = TestServer::start().await;
+    let namespace = "/api/v1/namespaces/default";
+    for (name, route) in [("a", "pods/a/binding"), ("b", "bindings")] {
+        let created = server.call("POST", &format!("{namespace}/pods"), &objects::pod(name)).await.json();
+        let binding =
+            json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"name": "n1"}});
+        let bound = server.call("POST", &format!("{namespace}/{route}"), &binding).await;
+        assert_eq!(bound.code, 201, "{route}: {}", bound.text());
+        let pod = server.call("GET", &format!("{namespace}/pods/{name}"), &no_body()).await.json();
+        assert_eq!(pod["spec"]["nodeName"], "n1");
+        assert_eq!(pod["status"]["conditions"][0]["type"], "PodScheduled");
+        assert_eq!(pod["metadata"]["managedFields"], created["metadata"]["managedFields"]);
+    }
+}
+
+#[tokio::test]
 async fn a_pod_is_bound_once() {
     let server = TestServer::start().await;
     let pods = "/api/v1/namespaces/default/pods";
