@@ -39,7 +39,7 @@ impl Site {
         let helm_dir = command_stdout(&mut Command::new("tests/clients/helm.sh"))?;
         std::os::unix::fs::symlink(Path::new(helm_dir.trim()).join("helm3"), dir.join("helm"))?;
         std::fs::create_dir(dir.join("backups"))?;
-        let config = ClusterConfig::new(if board_count == 1 { "small-one" } else { "small-three" })?;
+        let config = ClusterConfig::new(if board_count == 1 { "small1" } else { "small3" })?;
         let mut cluster = Cluster::define(ClusterConfig { servers: board_count, nodes: board_count, ..config })?;
         cluster.create_args.push(format!("--server-arg=--backup-target={}/backups", dir.display()));
         let mut site = Self { boards: Vec::new(), cluster, dir: dir.to_owned(), api: None, runtime };
