@@ -189,7 +189,7 @@ impl Drop for Board {
             }
         }
         for mount in self.mounts.iter().rev() {
-            // Turning a node off may have unmounted its directory already.
+            // A cluster that has started unmounts its hosts' directories itself.
             command_stdout(Command::new("umount").arg("--lazy").arg(mount)).ok();
         }
     }

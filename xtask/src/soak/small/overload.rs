@@ -22,6 +22,12 @@ fn create(site: &Site, server: usize, data: &str) -> Result<(u16, String)> {
 
 /// Stalls all disks for longer than writes should wait.
 pub(super) fn stall_disks(site: &Site) -> Result<()> {
+    // A server does not notice the stall if it alone has completed the write for which the cluster waits.
+    write_during_stall(site).or_else(|_| pause(5).and_then(|()| write_during_stall(site)))?;
+    expect_finding(site, "its disk had stalled")
+}
+
+fn write_during_stall(site: &Site) -> Result<()> {
     let stalls = site.boards.iter().map(|board| board.stall_disk(LONG_STALL_SECONDS)).collect::<Result<Vec<_>>>()?;
     let response = pause(LONG_STALL_SECONDS - 4).and_then(|()| create(site, 0, ""));
     for mut stall in stalls {
@@ -29,7 +35,7 @@ pub(super) fn stall_disks(site: &Site) -> Result<()> {
     }
     let (code, text) = response?;
     ensure!(code == 429 && text.contains("disk"), "a write during the stall got {code}: {text:.300}");
-    expect_finding(site, "its disk had stalled")
+    Ok(())
 }
 
 /// Creates large objects until memory runs out, and deletes them again. All go to the server with the most free memory,

@@ -20,9 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 pub(super) struct Site {
-    /// Dropped before the cluster, which cannot remove directories that are mounted.
-    pub(super) boards: Vec<Board>,
+    /// Dropped before the boards on which it runs.
     pub(super) cluster: Cluster,
+    pub(super) boards: Vec<Board>,
     /// The directory for logs, backups and temporary files.
     pub(super) dir: PathBuf,
     api: Option<ApiClient>,
@@ -90,14 +90,6 @@ impl Site {
         let mut command = Command::new(&self.cluster.program);
         command.args(args).env("KUBECONFIG", &self.cluster.kubeconfig);
         command
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        if let Err(error) = self.cluster.kybern(&["dev", "poweroff"]) {
-            eprintln!("{error:#}");
-        }
     }
 }
 
