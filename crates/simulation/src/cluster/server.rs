@@ -149,7 +149,9 @@ async fn start_store(
         write_buffer_bytes: kybern_raftstore::WRITE_BUFFER_BYTES,
         lease_prefixes: kybern_apiserver::lease_prefixes(),
     };
-    Ok((RaftStore::start_inline(config, database, connector, incoming).await?, disk))
+    let store = RaftStore::start_inline(config, database, connector, incoming).await?;
+    store.enable_log_compression();
+    Ok((store, disk))
 }
 
 fn control_plane(cluster: &Cluster, store: Arc<ObservedStore>, clock: Arc<VirtualClock>) -> Result<ControlPlane> {
