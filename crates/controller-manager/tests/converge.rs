@@ -379,3 +379,30 @@ fn the_deployment_controller_role_allows_only_what_it_needs() {
     );
     assert!(!is_allowed("create", "pods") && !is_allowed("get", "secrets"));
 }
+
+/// Older releases stored zero values in templates, whereas this release omits them. The next update of an object from
+/// an older release removes its zero values, and that must not start a rollout.
+#[tokio::test(start_paused = true)]
+async fn omitted_zero_values_do_not_count_as_a_new_template() {
+    let cluster = Cluster::start();
+    let resources = [typed::resource::<Deployment>(), typed::resource::<StatefulSet>(), typed::resource::<DaemonSet>()];
+    let pod_spec = |host_network: Option<bool>, variable: Value| json!({"hostNetwork": host_network, "containers": [{"name": "c", "image": "web:1", "env": [variable]}]});
+    for resource in &resources {
+        let (labels, spec) =
+            (json!({"app": resource.plural}), pod_spec(Some(false), json!({"name": "E", "value": ""})));
+        let spec =
+            json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}});
+        cluster.create(resource, "default", json!({"metadata": {"name": resource.plural}, "spec": spec})).await;
+    }
+    cluster.finish_rollout().await;
+    let pods = cluster.api.trees(&typed::resource::<Pod>());
+    assert_eq!(pods.len(), 2);
+
+    for resource in &resources {
+        let patch = json!({"spec": {"template": {"spec": pod_spec(None, json!({"name": "E"}))}}});
+        cluster.patch(resource, &resource.plural, "", patch).await;
+    }
+    cluster.finish_rollout().await;
+    assert_eq!(cluster.api.trees(&typed::resource::<Pod>()), pods, "no pod is replaced");
+    assert_eq!((cluster.count::<ReplicaSet>(), cluster.count::<ControllerRevision>()), (1, 2));
+}
