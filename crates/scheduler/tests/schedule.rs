@@ -198,6 +198,26 @@ fn assert_binding_failed(cluster: &Cluster, error: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repeated_preemption_keeps_the_condition_of_its_victim() {
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]);
+    let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
+        "lastTransitionTime": "2029-12-31T23:59:00Z"}]);
+    let victim = json!({"metadata": {"name": "lesser", "finalizers": ["example.com/keep"]},
+        "spec": {"nodeName": "a", "containers": containers}, "status": {"conditions": conditions}});
+    let preemptor = json!({"metadata": {"name": "greater"},
+        "spec": {"schedulerName": "default-scheduler", "priority": 100, "containers": containers}});
+    for pod in [victim, preemptor] {
+        cluster.writer.create(object_path(&cluster.pods, "default", ""), &pod).await.expect("pod");
+        cluster.wait_until_idle().await;
+    }
+    let victim = cluster.pod_json("lesser");
+    assert!(!victim["metadata"]["deletionTimestamp"].is_null(), "the victim is being deleted");
+    assert_eq!(victim["status"]["conditions"], conditions);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_preempts_one_of_lower_priority() {
     let cluster = Cluster::start();
     cluster.create_node("a", "1").await;

@@ -295,8 +295,12 @@ impl Binder {
         let message = format!("{}: preempting to accommodate a higher priority pod", pod.template.scheduler_name);
         let condition = self.condition(victim, ("DisruptionTarget", "True"), "PreemptionByScheduler", &message);
         let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-        let patch_result =
-            self.writer.patch(self.pod_path(victim, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ());
+        // The condition is left from an earlier attempt if the deletion was denied.
+        let patch_result = if victim.preempted {
+            Ok(())
+        } else {
+            self.writer.patch(self.pod_path(victim, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ())
+        };
         let options = DeleteOptions { uid: Some(victim.uid.to_string()), ..DeleteOptions::default() };
         let delete_result = match patch_result {
             Ok(()) => self.writer.delete(self.pod_path(victim, ""), &options).await.map(|_| ()),
