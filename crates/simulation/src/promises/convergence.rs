@@ -201,7 +201,7 @@ fn ready_pods<'a>(objects: &'a Objects, selecting: &'a Object, app: &'a str) -> 
 }
 
 fn check_service(objects: &Objects, service: &Object) -> Outcome {
-    let pods = ready_pods(objects, service, service.text("spec.selector.app"));
+    let pods = ready_pods(objects, service, service.text("spec.selector.app")).filter(|pod| pod.is_active());
     let expected: BTreeSet<_> = pods.map(|pod| pod.text("status.podIP")).collect();
     let endpoints = objects.dependents(SLICE, service).flat_map(|slice| slice.list("endpoints"));
     let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);

@@ -25,7 +25,8 @@ fn disrupted_pod<'a>(change: &Change<'a>, reason: &str) -> Option<&'a Object> {
 pub(super) fn budgets_hold(change: &Change<'_>) -> Option<Violation> {
     let (pod, change) = (disrupted_pod(change, EVICTED)?, change.relying_on_status());
     let budget = change.objects.get(BUDGET, &pod.namespace, pod.label("app"))?;
-    if !change.always(pod, Object::is_ready) || !change.always(budget, |_| true) {
+    // A pod that has failed with its node keeps its Ready condition, but needs no budget.
+    if pod.is_terminal() || !change.always(pod, Object::is_ready) || !change.always(budget, |_| true) {
         return None;
     }
     let is_charged =
