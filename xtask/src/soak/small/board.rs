@@ -1,4 +1,6 @@
 //! Imitates a small board: a cgroup with 512 MiB on one core, and a loop device that is as slow as an SD card.
+//!
+//! The programs' code is not charged to a board. Its agent sees the whole machine's memory, so it never evicts a pod.
 
 use crate::programs::command_stdout;
 use crate::soak::cluster::Cluster;
@@ -37,6 +39,8 @@ pub(super) struct Board {
     is_version_2: bool,
     /// The disk's device number, as `MAJOR:MINOR`.
     device: String,
+    /// The bytes that the loop device had written for its earlier users.
+    earlier_bytes: u64,
     mounts: Vec<PathBuf>,
 }
 
@@ -50,6 +54,7 @@ impl Board {
             node,
             is_version_2: Path::new(CGROUP_MOUNT).join("cgroup.controllers").exists(),
             device: String::new(),
+            earlier_bytes: 0,
             mounts: Vec::new(),
         };
         board.create_cgroups(core)?;
@@ -117,6 +122,7 @@ impl Board {
         // The page cache of the disk's file must not count as the board's memory.
         command_stdout(Command::new("losetup").args(["--direct-io=on", column("SOURCE")?.trim()]))?;
         column("MAJ:MIN")?.trim().clone_into(&mut self.device);
+        self.earlier_bytes = self.written_bytes()?;
         Ok(())
     }
 
@@ -175,7 +181,7 @@ impl Board {
     /// Returns the bytes that the disk has written, including the file system's journal.
     pub(super) fn written_bytes(&self) -> Result<u64> {
         let stat = read(&Path::new("/sys/dev/block").join(&self.device), "stat")?;
-        Ok(512 * stat.split_whitespace().nth(6).context("no written sectors")?.parse::<u64>()?)
+        Ok(512 * stat.split_whitespace().nth(6).context("no written sectors")?.parse::<u64>()? - self.earlier_bytes)
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
 fn run_case(site: Site, options: SoakOptions) -> Result<()> {
     let soak = Soak::new(&site)?;
     let first_term = soak.term()?;
+    println!("    memory of each board without its page cache / anonymous memory of its server");
     soak.step("start, empty", || Ok(()))?;
     soak.step("start, 30 pods", || workload::start_pods(&site))?;
     let acknowledged = std::thread::scope(|threads| {
@@ -124,7 +125,8 @@ impl<'a> Soak<'a> {
 
     fn run_rounds(&self, duration: Duration) -> Result<()> {
         let remaining_seconds = || duration.saturating_sub(self.start_time.elapsed()).as_secs();
-        for round in (0..).take_while(|round| *round == 0 || remaining_seconds() > 0) {
+        // The second round shows that the cluster has recovered from the overload.
+        for round in (0..).take_while(|round| *round < 2 || remaining_seconds() > 0) {
             for (name, task) in workload::TASKS {
                 self.step(name, || task(self.site, round))?;
             }

@@ -70,7 +70,7 @@ pub(super) fn fill_memory(site: &Site) -> Result<()> {
         let writers: Vec<_> = (0..WRITERS).map(|_| threads.spawn(write)).collect();
         writers.into_iter().try_for_each(|writer| writer.join().map_err(|_| anyhow!("a writer panicked"))?)
     });
-    println!("    {created:?} objects created; 429: {short:?} for memory, {busy:?} for the disk; 5xx: {failed:?}");
+    println!("    {created:?} objects created; 429: {short:?} for memory, {busy:?} for a backlog; 5xx: {failed:?}");
     result?;
     expect_finding(site, "it was short of memory")?;
     site.call(server, "DELETE", &format!("{CONFIG_MAPS}?labelSelector=flood"), &Value::Null)?;
