@@ -90,7 +90,7 @@ const SOAK_TESTS: &[SoakTest] = &[
 /// Options for the tests that inject faults.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct SoakOptions {
-    /// How many minutes `store`, `simulation`, `chaos` and each case of `small` run
+    /// Duration in minutes of `store`, `simulation`, `chaos` and each case of `small`
     #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// The seed for the random faults; a test with several runs starts with this seed [default: different each time]
