@@ -20,7 +20,8 @@ build() { # [ARCH]
     [ "$target" = arm64 ] || die "cannot build for $target on $(architecture)"
     kinds=(deb archive)
     install_missing_packages qemu-user=qemu-aarch64 libstdc++6-arm64-cross=/usr/aarch64-linux-gnu/lib/libstdc++.so.6
-    rustup target add aarch64-unknown-linux-gnu || die_downloading "Rust's standard library for arm64"
+    [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
+      rustup target add aarch64-unknown-linux-gnu || die_downloading "Rust's standard library for arm64"
   fi
   cargo fetch --locked || die_downloading "the crates in Cargo.lock"
   deploy/build-rocksdb.sh
