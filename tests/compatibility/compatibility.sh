@@ -12,7 +12,7 @@ KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
 [ -n "$KUBECTL" ] || die "kubectl is not installed"
-command -v jq >/dev/null || die "jq is not installed"
+command -v jq >/dev/null || install_packages jq
 old=$("$here/../support/old-release.sh" "${1:-}")
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-compatibility.XXXXXX")
@@ -33,8 +33,8 @@ list_commands() {
   echo "$* --help"
   sed -nE 's/^ {2,6}((-[A-Za-z]), )?(--[a-z0-9-]+).*/\2 \3/p' <<<"$help" | tr ' ' '\n' | sed -n "s/^-/$* -/p"
   for command in $(sed -nE '/^Commands:/,/^$/s/^  ([a-z][a-z-]*).*/\1/p' <<<"$help"); do
-    # `kybern kubectl` passes its arguments on, so its help is that of kubectl.
-    [ "$command" = help ] || [ "$command" = kubectl ] || list_commands "$@" "$command"
+    # These commands pass their arguments on, so their help is that of another program.
+    case $command in help | kubectl | crictl | ctr) ;; *) list_commands "$@" "$command" ;; esac
   done
 }
 

@@ -1,11 +1,15 @@
 #!/usr/bin/env bash
 # Checks on a dev cluster that two nodes pass traffic with Debian's CNI plugins in place of the built-in network, and
 # that pods of a RuntimeClass run with Debian's crun. The packages are downloaded but not installed.
-# crun needs a machine whose cgroup controllers are all in v1 or all in v2.
 #   tests/ecosystem/addons.sh [KYBERN]                 by default the binary that deploy/setup.sh builds
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
+# crun refuses machines with controllers in both cgroup v1 and v2. The test only uses those in v1, and hides the others.
+controllers=/sys/fs/cgroup/unified/cgroup.controllers
+if grep -qs . $controllers; then
+  exec unshare --mount sh -ec "mount --bind /dev/null $controllers; mount --make-rshared /; exec \"\$@\"" sh "$0" "$@"
+fi
 kybern=${1:-$program_dir/kybern} name=addons image=kybern.local/web:1
 [ -x "$kybern" ] || die "$kybern does not exist; build it with deploy/setup.sh"
 export KYBERN_DEV_ISOLATED=1
