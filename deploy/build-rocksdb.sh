@@ -3,7 +3,7 @@
 #
 # cargo would compile it again for every package selection and profile (14 to 28 minutes each time);
 # with ROCKSDB_LIB_DIR set, the sys crate only generates its bindings. The sources come from the sys crate
-# in cargo's registry, and are compiled as unity files of twelve sources each (3 to 6 minutes on two cores).
+# in cargo's registry, and are compiled as unity files of twelve sources each (4 to 10 minutes on two cores).
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
@@ -24,7 +24,7 @@ stamp=$ROCKSDB_LIB_DIR/version
 if [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$version" ]; then
   exit 0
 fi
-say "building RocksDB ($version) once into $ROCKSDB_LIB_DIR; about 4 minutes on two cores"
+say "building RocksDB ($version) once into $ROCKSDB_LIB_DIR; 4 to 10 minutes on two cores"
 # An interrupted build continues with the object files in this directory.
 work=$ROCKSDB_LIB_DIR/build-$(cksum <<<"$version" | cut -d ' ' -f 1)
 mkdir -p "$work"
