@@ -86,7 +86,8 @@ impl RuntimeClient {
             .image(&args.image)
             .await?
             .with_context(|| format!("the container runtime has no image {}; pull it first", args.image))?;
-        let config = Config::new("bench", temp_dir, temp_dir, [127, 0, 0, 1].into());
+        // The name is also that of the cgroup that is removed at the end. No dev cluster has a hyphen in its name.
+        let config = Config::new("bench-runtime", temp_dir, temp_dir, [127, 0, 0, 1].into());
         Ok(Self { cri, cgroups: Cgroups::new(&config.cgroup_root), config, image, image_name: args.image.clone() })
     }
 
