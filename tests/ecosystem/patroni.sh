@@ -6,7 +6,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
-kybern=${KYBERN:?set KYBERN to the path of the program} name=${1:-patroni}
+kybern=${KYBERN:?set KYBERN to the path of the program} name=${1:-p$$}
 kubectl=${KUBECTL:-$(kubectl_path)}
 image=$("$here/patroni/image.sh")
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-patroni.XXXXXX")
