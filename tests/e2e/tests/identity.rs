@@ -175,10 +175,19 @@ fn a_certificate_from_an_unknown_ca_is_unauthorized() {
     assert!(error.contains("Unauthorized") || error.contains("must be logged in"), "{error}");
 }
 
-/// Returns a pod that mounts the kubectl under test, which is statically linked.
+/// Returns a pod that mounts the kubectl under test. Debian's kubectl also needs this machine's C library.
 fn pod_with_kubectl(account: &str) -> String {
     let program = std::fs::canonicalize(kubectl_program()).expect("kubectl is a file");
     let program = program.to_str().expect("a path in UTF-8");
+    let ldd = Command::new("ldd").arg(program).output().expect("ldd");
+    let libraries = String::from_utf8_lossy(&ldd.stdout);
+    let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/')).map(|path| (path, path));
+    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    for (index, (source, target)) in libraries.chain([(program, "/bin/kubectl")]).enumerate() {
+        volumes.push(format!(r#"{{ name: file-{index}, hostPath: {{ path: "{source}", type: File }} }}"#));
+        mounts.push(format!(r#"{{ name: file-{index}, mountPath: "{target}", readOnly: true }}"#));
+    }
+    let (volumes, mounts) = (volumes.join(", "), mounts.join(", "));
     format!(
         r#"
 apiVersion: v1
@@ -187,12 +196,12 @@ metadata: {{ name: client }}
 spec:
   serviceAccountName: {account}
   terminationGracePeriodSeconds: 1
-  volumes: [{{ name: client, hostPath: {{ path: "{program}", type: File }} }}]
+  volumes: [{volumes}]
   containers:
   - name: main
     image: kybern.local/web:1
     command: ["/bin/sleep", "600"]
-    volumeMounts: [{{ name: client, mountPath: /bin/kubectl, readOnly: true }}]
+    volumeMounts: [{mounts}]
 "#
     )
 }
