@@ -26,7 +26,7 @@ pub fn object(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Cau
         let mut stored_errors = count_stored_errors(ctx, old);
         out.retain(|cause| match stored_errors.get_mut(&error_key(cause)) {
             // An error without a field rejects the request itself, such as a resize of a static pod.
-            Some(count) if *count > 0 && !cause.field.is_empty() => {
+            Some(count) if *count > 0 && !matches!(cause.field.as_str(), "" | "[]") => {
                 *count -= 1;
                 false
             }

@@ -38,9 +38,13 @@ pub fn workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
         selector.required("", out);
     }
     optional_workload_selector(spec, kind, out);
+    if Selector::from_object(Some(selector.value)).is_err() {
+        selector.invalid("invalid label selector", out);
+    }
 }
 
-/// Like [`workload_selector`], but a missing selector is reported only as a mismatch with the template's labels.
+/// Like [`workload_selector`], but a missing selector is reported only as a mismatch with the template's labels, and an
+/// unknown operator only on its own field.
 pub fn optional_workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     let selector = spec.field("selector");
     validate_label_selector(&selector, out);

@@ -19,4 +19,6 @@ cases:
   expect: ["aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required if aggregationRule is non-nil"]
 - name: invalid selector
   set: [[/aggregationRule, {clusterRoleSelectors: [{matchExpressions: [{key: a, operator: Like}]}]}]]
-  expect: ['aggregationRule.clusterRoleSelectors[0].matchExpressions[0].operator: Invalid value: "Like": not a valid selector operator']
+  expect:
+  - 'aggregationRule.clusterRoleSelectors[0].matchExpressions[0].operator: Invalid value: "Like": not a valid selector operator'
+  - "aggregationRule.clusterRoleSelectors[0]: Invalid value: null: invalid label selector."

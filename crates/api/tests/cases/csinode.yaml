@@ -16,7 +16,7 @@ cases:
   expect: ['spec.drivers[1].name: Duplicate value: "d.io"']
 - name: a driver's entry is immutable
   update: [[/spec/drivers, [{name: d.io, nodeID: j}]]]
-  expect: ['CSINodeDriver: Invalid value: {"Name":"d.io","NodeID":"j","TopologyKeys":null,"Allocatable":null}: field is immutable']
+  expect: ['spec.drivers: Invalid value: {"Name":"d.io","NodeID":"j","TopologyKeys":null,"Allocatable":null}: field is immutable']
 - name: drivers may be added and removed
   update: [[/spec/drivers, [{name: e.io, nodeID: j}]]]
 - name: the number of volumes may change

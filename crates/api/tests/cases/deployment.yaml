@@ -32,6 +32,7 @@ cases:
   - "spec.selector.matchExpressions[0].operator: Invalid value: \"Is\": not a valid selector operator"
   - "spec.selector.matchExpressions[1].values: Required value: must be specified when `operator` is 'In' or 'NotIn'"
   - "spec.selector.matchExpressions[2].values: Forbidden: may not be specified when `operator` is 'Exists' or 'DoesNotExist'"
+  - 'spec.selector: Invalid value: {"match...'
 - name: restartPolicy other than Always
   set: [[/spec/template/spec/restartPolicy, Never]]
   expect: ["spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""]

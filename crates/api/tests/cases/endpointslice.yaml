@@ -12,7 +12,7 @@ cases:
   expect: ["endpoints[0].addresses: Required value: must contain at least 1 address"]
 - name: an address of the other family
   set: [[/endpoints, [{addresses: ["fd00::1"]}]]]
-  expect: ["endpoints[0].addresses[0]: Invalid value: \"fd00::1\": must be a valid IPv4 address"]
+  expect: ["endpoints[0].addresses: Invalid value: \"fd00::1\": must be an IPv4 address"]
 - name: duplicate port names
   set: [[/ports, [{port: 80}, {port: 81}]]]
   expect: ["ports[1].name: Duplicate value: \"\""]

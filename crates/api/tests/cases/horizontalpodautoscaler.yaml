@@ -32,7 +32,9 @@ cases:
   set: [[/spec/metrics/0, {type: Pods, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]]
   expect:
   - "spec.metrics[0].pods: Required value: must populate information for the given metric source"
-  - "spec.metrics[0].resource: Forbidden: must populate the given metric source only"
+- name: two metric sources
+  set: [[/spec/metrics/0/type, Pods], [/spec/metrics/0/pods, {metric: {name: q}, target: {type: AverageValue, averageValue: "1"}}]]
+  expect: ["spec.metrics[0].resource: Forbidden: must populate the given metric source only"]
 - name: no metric target
   set: [[/spec/metrics/0/resource/target, {type: Odd}]]
   expect:

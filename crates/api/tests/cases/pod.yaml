@@ -370,12 +370,12 @@ cases:
   subresource: ephemeralcontainers
   set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}], [/spec/nodeName, node-1]]
   update: [[/spec/ephemeralContainers, [{name: e, image: i}]]]
-  expect: [": Forbidden: static pods do not support ephemeral containers"]
+  expect: ["[]: Forbidden: static pods do not support ephemeral containers"]
 - name: a static pod may not be resized
   subresource: resize
   set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}], [/spec/nodeName, node-1]]
   update: [[/spec/containers/0/resources/requests/cpu, 200m]]
-  expect: [": Forbidden: static pods cannot be resized"]
+  expect: ["[]: Forbidden: static pods cannot be resized"]
 - name: a resize changes init containers
   since: "1.36"
   subresource: resize

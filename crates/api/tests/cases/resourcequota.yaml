@@ -34,10 +34,10 @@ cases:
   set: [[/spec/scopeSelector, {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [high]}]}]]
 - name: a selector without values
   set: [[/spec/scopeSelector, {matchExpressions: [{scopeName: PriorityClass, operator: In}]}]]
-  expect: ["spec.scopeSelector.matchExpressions[0].values: Required value: must be at least one value when `operator` is 'In' or 'NotIn' for scope selector"]
+  expect: ["spec.scopeSelector.matchExpressions.values: Required value: must be at least one value when `operator` is 'In' or 'NotIn' for scope selector"]
 - name: an operator that the scope does not support
   set: [[/spec/scopeSelector, {matchExpressions: [{scopeName: Terminating, operator: DoesNotExist}]}]]
-  expect: ["spec.scopeSelector.matchExpressions[0].operator: Invalid value: \"DoesNotExist\": must be 'Exist' when scope is any of..."]
+  expect: ["spec.scopeSelector.matchExpressions.operator: Invalid value: \"DoesNotExist\": must be 'Exists' when scope is any of..."]
 - name: hard limits may change, scopes may not
   update: [[/spec/hard/pods, "9"], [/spec/scopes, [Terminating]]]
   expect: ['spec.scopes: Invalid value: ["Terminating"]: field is immutable']

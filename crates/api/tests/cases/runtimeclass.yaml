@@ -18,7 +18,7 @@ cases:
   set: [[/scheduling, {nodeSelector: {"a b": c}, tolerations: [{key: a, operator: Like}]}]]
   expect:
   - 'scheduling.nodeSelector: Invalid value: "a b": name part must consist of...'
-  - 'scheduling.tolerations[0].operator: Unsupported value: "Like": supported values: "Equal", "Exists"'
+  - 'scheduling.tolerations.tolerations[0].operator: Unsupported value: "Like": supported values: "Equal", "Exists"'
 - name: the handler is immutable
   update: [[/handler, kata]]
   expect: ['handler: Invalid value: "kata": field is immutable']

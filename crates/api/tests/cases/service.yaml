@@ -29,7 +29,7 @@ cases:
   expect: ["spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'"]
 - name: a headless node port
   set: [[/spec/type, NodePort], [/spec/clusterIP, None]]
-  expect: ["spec.clusterIP: Invalid value: \"None\": may not be set to 'None' for NodePort services"]
+  expect: ["spec.clusterIPs[0]: Invalid value: \"None\": may not be set to 'None' for NodePort services"]
 - name: invalid cluster IP
   set: [[/spec/clusterIP, x]]
   expect: ["spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]

@@ -99,13 +99,14 @@ fn validate_metric(metric: &Field<'_, '_>, out: &mut Causes) {
         let supported: Vec<&str> = METRIC_SOURCES.iter().map(|(name, _)| *name).collect();
         return metric_type.unsupported(&supported, out);
     };
+    let source_count = METRIC_SOURCES.iter().filter(|(_, name)| metric.field(name).is_present()).count();
     for (_, name) in METRIC_SOURCES {
         let source = metric.field(name);
         match (name == *expected_field, source.is_present()) {
             (true, false) => source.required("must populate information for the given metric source", out),
-            (false, true) => source.forbidden("must populate the given metric source only", out),
+            (false, true) if source_count > 1 => source.forbidden("must populate the given metric source only", out),
             (true, true) => validate_metric_source(&source, name, out),
-            (false, false) => {}
+            (false, _) => {}
         }
     }
 }

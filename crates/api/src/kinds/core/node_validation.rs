@@ -15,7 +15,8 @@ pub(super) fn validate(obj: &Value, old: Option<&Value>, out: &mut Causes) {
     let root = Field::root(obj);
     let (spec, status) = (root.field("spec"), root.field("status"));
     validate::node_annotations(&root.field("metadata").field("annotations"), out);
-    validate::taints(&spec.field("taints"), out);
+    // Kubernetes reports the taints under `metadata`.
+    validate::taints(&root.field("metadata").field("taints").with_value(spec.field("taints").value), out);
     validate_resources(&status.field("capacity"), out);
     validate_resources(&status.field("allocatable"), out);
     validate_declared_features(&status.field("declaredFeatures"), out);

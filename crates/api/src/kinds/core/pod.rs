@@ -93,9 +93,9 @@ impl Strategy for Pod {
         let old_root = Field::root(old_pod);
         let old_spec = old_root.field("spec");
         if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
-            // As in Kubernetes, no other error is reported along with this one.
+            // As in Kubernetes, no other error is reported along with this one, and its path is `[]`.
             out.clear();
-            return root.forbidden(reason, out);
+            return root.entry("").forbidden(reason, out);
         }
         validate::pod_annotation_update(&annotations, &old_root.field("metadata").field("annotations"), out);
         match ctx.subresource {

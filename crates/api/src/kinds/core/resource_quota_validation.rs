@@ -103,6 +103,8 @@ pub(super) fn validate_scopes(spec: &Field<'_, '_>, out: &mut Causes) {
     let expressions = selector.field("matchExpressions");
     let mut scope_names = Vec::new();
     for expression in expressions.items() {
+        // Kubernetes omits the index from the path.
+        let expression = expressions.with_value(expression.value);
         let scope = expression.field("scopeName");
         if !SCOPES.contains(&scope.text()) {
             scope.invalid("unsupported scope", out);
@@ -124,7 +126,7 @@ fn validate_no_conflicts(field: &Field<'_, '_>, scope_names: &[&str], out: &mut 
 fn validate_scope_operator(expression: &Field<'_, '_>, scope: &str, out: &mut Causes) {
     let (operator, values) = (expression.field("operator"), expression.field("values"));
     if !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator.text() != "Exists" {
-        let message = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+        let message = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
         operator.or_empty().invalid(message, out);
     }
     match operator.text() {

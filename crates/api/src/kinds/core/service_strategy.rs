@@ -109,7 +109,7 @@ impl Strategy for Service {
         if service_type.has_cluster_ip {
             if spec.field("clusterIP").text() == HEADLESS && service_type.has_node_ports {
                 let message = format!("may not be set to 'None' for {} services", spec.field("type").text());
-                spec.field("clusterIP").invalid(&message, out);
+                spec.field("clusterIPs").entry("0").invalid_value(spec.field("clusterIP").value, &message, out);
             }
             service_cluster_ips::validate(&spec, old.and_then(|o| o.get("spec")), ctx.service_families, out);
         } else {

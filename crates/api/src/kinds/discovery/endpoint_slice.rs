@@ -92,7 +92,7 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
             _ => {}
         }
         for address in addresses.items() {
-            validate_address(&address, address_type, out);
+            validate_address(&address, &addresses, address_type, out);
             validate_endpoint_ip(&address, out);
         }
         endpoint.field("hostname").validate_if_present(names::label, out);
@@ -103,7 +103,7 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
     }
 }
 
-fn validate_address(address: &Field<'_, '_>, address_type: &str, out: &mut Causes) {
+fn validate_address(address: &Field<'_, '_>, list: &Field<'_, '_>, address_type: &str, out: &mut Causes) {
     match (address_type, address.text().parse::<IpAddr>()) {
         ("IPv4", Ok(IpAddr::V4(_))) => {}
         ("IPv6", Ok(IpAddr::V6(ip))) if ip.to_ipv4_mapped().is_some() => validate_ip(address, out),
@@ -113,7 +113,11 @@ fn validate_address(address: &Field<'_, '_>, address_type: &str, out: &mut Cause
                 address.invalid(&format!("must be in canonical form ({canonical:?})"), out);
             }
         }
-        ("IPv4" | "IPv6", _) => address.invalid(&format!("must be a valid {address_type} address"), out),
+        // Kubernetes reports an address of the other family without its index.
+        ("IPv4" | "IPv6", Ok(_)) => {
+            list.invalid_value(address.value, &format!("must be an {address_type} address"), out);
+        }
+        ("IPv4" | "IPv6", Err(_)) => address.invalid(&format!("must be a valid {address_type} address"), out),
         _ => {
             let name = address.text().strip_suffix('.').unwrap_or(address.text());
             if !names::subdomain(name).is_empty() || name.split('.').any(|label| label.len() > names::LABEL_MAX) {

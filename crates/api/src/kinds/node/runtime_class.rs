@@ -31,8 +31,10 @@ impl Strategy for RuntimeClass {
         validate_overhead(&root.field("overhead"), out);
         let scheduling = root.field("scheduling");
         meta::validate_labels(&scheduling.field("nodeSelector"), out);
-        validate::tolerations(&scheduling.field("tolerations"), out);
-        reject_duplicate_tolerations(&scheduling.field("tolerations"), out);
+        let tolerations = scheduling.field("tolerations");
+        // Kubernetes repeats the field's name in the path, except for duplicates.
+        validate::tolerations(&tolerations.field("tolerations").with_value(tolerations.value), out);
+        reject_duplicate_tolerations(&tolerations, out);
         if let Some(old) = old {
             root.field("handler").immutable(&Field::root(old).field("handler"), out);
         }

@@ -31,7 +31,11 @@ impl Strategy for ClusterRole {
             selectors.required("at least one clusterRoleSelector required if aggregationRule is non-nil", out);
         }
         for selector in selectors.items() {
+            let errors_before = out.len();
             validate_label_selector(&selector, out);
+            if out.len() > errors_before {
+                selector.invalid_value(&Value::Null, "invalid label selector.", out);
+            }
         }
     }
 }

@@ -51,8 +51,8 @@ impl Strategy for CsiNode {
                 .get(entry.field("name").text())
                 .is_some_and(|old| immutable_fields(old) != immutable_fields(entry.value))
             {
-                // Kubernetes reports the type name `CSINodeDriver` instead of the entry's path.
-                root.field("CSINodeDriver").with_value(entry.value).invalid_struct(&DRIVER_STRUCT, IMMUTABLE, out);
+                // Kubernetes reports the list's path instead of the entry's.
+                spec.field("drivers").with_value(entry.value).invalid_struct(&DRIVER_STRUCT, IMMUTABLE, out);
             }
         }
     }
