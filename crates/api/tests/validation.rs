@@ -4,7 +4,7 @@
 //! `set` modifies the object before it is created, `update` modifies it afterwards, and `expect` lists the causes as
 //! `field: message` (a message that ends in `...` is matched as a prefix). Each modification is a JSON pointer (RFC
 //! 6901) and a value; a null value removes the field. `since: "1.36"` marks a case that Kubernetes 1.34 does not share,
-//! for `cargo xtask compare`.
+//! and `notComparable: REASON` one that cannot run on a server, both for `cargo xtask compare`.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};

@@ -8,6 +8,7 @@ mod client;
 mod controllers;
 mod fragments;
 mod generator;
+mod known_differences;
 mod nginx;
 mod responses;
 mod rules;
@@ -17,6 +18,7 @@ mod validation;
 use crate::bench::local_server::LocalServer;
 use anyhow::{Context, Result, anyhow, ensure};
 use client::Client;
+use known_differences::KnownDifferences;
 use kybern_cases::{Case, Request, Server};
 use kybern_json::Value;
 use std::collections::BTreeMap;
@@ -85,6 +87,7 @@ struct Comparison {
     minor_version: u32,
     /// Started by the first case that needs it.
     kybern: Option<(Client, LocalServer)>,
+    known: KnownDifferences,
     /// For each suite, the number of cases by outcome.
     counts: BTreeMap<String, BTreeMap<&'static str, usize>>,
     last_id: usize,
@@ -104,6 +107,7 @@ pub(crate) fn run(args: CompareArgs) -> Result<()> {
             return controllers::run(&args, programs).await;
         }
         let (kube_apiserver, etcd) = programs.context("--kube-apiserver is missing")?;
+        let known = KnownDifferences::read()?;
         let flags = [format!("--disable-admission-plugins={DISABLED_PLUGINS}"), "--allow-privileged".to_owned()];
         let server = LocalServer::kubernetes(&kube_apiserver, &etcd, &std::env::temp_dir(), &flags).await?;
         let mut reference = Client::new(server.api.clone());
@@ -111,11 +115,12 @@ pub(crate) fn run(args: CompareArgs) -> Result<()> {
         let minor_version = version["gitVersion"].as_str().and_then(|version| minor_of(version.strip_prefix('v')?));
         let minor_version = minor_version.with_context(|| format!("cannot read the version {version}"))?;
         let mut comparison =
-            Comparison { args, reference, minor_version, kybern: None, counts: BTreeMap::new(), last_id: 0 };
+            Comparison { args, reference, minor_version, kybern: None, known, counts: BTreeMap::new(), last_id: 0 };
         validation::run(&mut comparison).await?;
+        // The requests leave cluster-scoped objects on the reference, under the name that the fragments use too.
+        fragments::run(&mut comparison).await?;
         comparison.run_requests().await?;
         rules::run(&mut comparison).await?;
-        fragments::run(&mut comparison).await?;
         access::run(&mut comparison).await?;
         sequences::run(&mut comparison).await?;
         comparison.finish()
@@ -184,7 +189,10 @@ impl Comparison {
         let (label, details) = match outcome {
             Outcome::Same => ("same", None),
             Outcome::Wording(details) => ("other wording", Some(details).filter(|_| self.args.wording)),
-            Outcome::Different(details) => ("different", Some(details)),
+            Outcome::Different(details) => match self.known.reason(name, &details) {
+                Some(reason) => ("known to differ", Some(format!("{details}\n{reason}"))),
+                None => ("different", Some(details)),
+            },
             Outcome::Newer => ("newer than the reference", None),
             Outcome::NotComparable(reason) => ("not comparable", Some(reason)),
         };

@@ -20,6 +20,8 @@ pub(super) struct CaseFile {
 struct Case {
     name: String,
     since: Option<String>,
+    #[serde(rename = "notComparable")]
+    not_comparable: Option<String>,
     #[serde(default)]
     set: Vec<(String, Value)>,
     update: Option<Vec<(String, Value)>>,
@@ -52,6 +54,9 @@ pub(super) async fn run(comparison: &mut Comparison) -> Result<()> {
 }
 
 async fn run_case(server: &mut Client, resource: &Resource, base: &Value, case: &Case) -> Outcome {
+    if let Some(reason) = &case.not_comparable {
+        return Outcome::NotComparable(reason.clone());
+    }
     let object = with_changes(resource.with_type(base.clone()), &case.set);
     let collection = resource.collection(&object);
     let Some(changes) = &case.update else {

@@ -13,6 +13,7 @@ cases:
 - name: a local APIService
   set: [[/spec/service, null]]
 - name: the core group
+  notComparable: every server already has this object
   set: [[/metadata/name, v1.], [/spec/group, ""], [/spec/service, null]]
 - name: no group
   set: [[/metadata/name, v2.], [/spec/group, ""], [/spec/version, v2]]

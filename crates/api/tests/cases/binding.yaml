@@ -3,6 +3,7 @@ plural: bindings
 base: {metadata: {name: p}, target: {name: "n"}}
 cases:
 - name: valid binding
+  notComparable: a server needs the pod to exist
 - name: empty target
   set: [[/target/name, ""]]
   expect: ["target.name: Required value"]

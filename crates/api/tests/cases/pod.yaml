@@ -385,6 +385,7 @@ cases:
   set: [[/spec/containers/0/resources, {requests: {cpu: 100m}}]]
   update: [[/spec/containers/0/resources, {requests: {cpu: 200m}, limits: {cpu: 1}}]]
 - name: a resize may not change other fields
+  notComparable: a server discards the change before it validates the pod
   subresource: resize
   update: [[/spec/containers/0/image, x]]
   expect: ["spec: Forbidden: only cpu and memory resources are mutable"]

@@ -28,9 +28,11 @@ cases:
   - "spec.devices.requests[1].firstAvailable[0].count: Invalid value: -1: must be greater than zero"
   - 'spec.devices.requests[1].firstAvailable[1].allocationMode: Unsupported value: "Most": supported values: "All", "ExactCount"'
 - name: duplicate names
+  since: "1.35"
   set: [[/spec/devices/requests/1/name, one], [/spec/devices/constraints, []], [/spec/devices/config, []]]
   expect: ['spec.devices.requests[1]: Duplicate value: "one"']
 - name: invalid constraints
+  since: "1.36"
   set: [[/spec/devices/constraints, [{requests: [two, one/big], matchAttribute: model}, {}]]]
   expect:
   - "spec.devices.constraints[0].requests[0]: Invalid value: \"two\": must be the name of a request..."
@@ -54,6 +56,7 @@ cases:
       reservedFor: [{resource: pods, name: p, uid: u}]
       devices: [{driver: gpu.example.com, pool: n1, device: gpu-0}]
 - name: an allocation with an unknown request and an invalid device
+  since: "1.35"
   subresource: status
   update:
   - - /status

@@ -19,10 +19,13 @@ cases:
 - name: both nodeName and allNodes
   set: [[/spec/allNodes, true]]
   expect: ['spec: Invalid value: "{`nodeName`, `allNodes`}": exactly one of...']
+- name: an attribute name with two slashes
+  set: [[/spec/devices/0/attributes, {a/b/c: {bool: true}}]]
+  expect: ['spec.devices[0].attributes: Invalid value: "a/b/c": must not contain more than one slash']
 - name: attributes
-  set: [[/spec/devices/0/attributes, {a/b/c: {bool: true}, good: {}, mixed: {int: 1, bool: true}, old: {version: "1.2"}, x-y: {int: 1}}]]
+  since: "1.37"
+  set: [[/spec/devices/0/attributes, {good: {}, mixed: {int: 1, bool: true}, old: {version: "1.2"}, x-y: {int: 1}}]]
   expect:
-  - 'spec.devices[0].attributes: Invalid value: "a/b/c": must not contain more than one slash'
   - 'spec.devices[0].attributes[good]: Invalid value: "": exactly one value must be specified'
   - 'spec.devices[0].attributes[mixed]: Invalid value: {"bool":true,"int":1}: exactly one value must be specified'
   - 'spec.devices[0].attributes[old].version: Invalid value: "1.2": must be a string compatible with semver.org spec 2.0.0'

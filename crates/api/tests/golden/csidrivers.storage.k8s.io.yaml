@@ -1,7 +1,8 @@
 group: storage.k8s.io
 plural: csidrivers
 defaulted:
-- from: {spec: {}}
+- since: "1.37"
+  from: {spec: {}}
   to:
     spec:
       attachRequired: true

@@ -1,7 +1,8 @@
 group: autoscaling
 plural: horizontalpodautoscalers
 defaulted:
-- from: {spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: w}, maxReplicas: 3}}
+- since: "1.37"
+  from: {spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: w}, maxReplicas: 3}}
   to:
     spec:
       scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: w}

@@ -12,7 +12,8 @@ defaulted:
       securityContext: {}
       enableServiceLinks: true
     status: {phase: Pending, qosClass: BestEffort}
-- from:
+- since: "1.35"
+  from:
     spec:
       hostNetwork: true
       serviceAccount: sa

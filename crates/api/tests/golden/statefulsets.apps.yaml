@@ -1,7 +1,8 @@
 group: apps
 plural: statefulsets
 defaulted:
-- from:
+- since: "1.37"
+  from:
     spec:
       serviceName: s
       selector: {matchLabels: {a: b}}
