@@ -15,6 +15,7 @@
     - create Secret a: {finalizers: [example.com/hold]}
     - delete Namespace $id
     - set Secret a: {finalizers: null}
+    - await deleted Namespace $id
 - name: other objects stay until the pods have gone
   differs: Kubernetes reports that no content remains while it waits for the pods
   steps:
