@@ -8,6 +8,8 @@ use kybern_json::{Value, json};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
+const CONFLICT_RETRIES: usize = 10;
+
 #[derive(Deserialize)]
 pub(super) struct CaseFile {
     pub(super) group: String,
@@ -44,13 +46,24 @@ pub(super) async fn run(comparison: &mut Comparison) -> Result<()> {
                 continue;
             }
             let outcome = match &resource {
-                Some(resource) => run_case(&mut comparison.reference, resource, &file.base, case).await,
+                Some(resource) => run_with_retries(&mut comparison.reference, resource, &file.base, case).await,
                 None => Outcome::Newer,
             };
             comparison.record(&name, outcome);
         }
     }
     Ok(())
+}
+
+/// Repeats a case after a conflict, because kube-apiserver itself updates some new objects, such as an `APIService`.
+async fn run_with_retries(server: &mut Client, resource: &Resource, base: &Value, case: &Case) -> Outcome {
+    for _ in 0..CONFLICT_RETRIES {
+        match run_case(server, resource, base, case).await {
+            Outcome::Different(details) if details.contains("the object has been modified") => {}
+            outcome => return outcome,
+        }
+    }
+    run_case(server, resource, base, case).await
 }
 
 async fn run_case(server: &mut Client, resource: &Resource, base: &Value, case: &Case) -> Outcome {
