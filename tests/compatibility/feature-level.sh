@@ -44,6 +44,8 @@ check_held_back() {
   for collection in "${new_collections[@]}"; do
     eventually "$1 holds back $collection" fails_with "feature level 2" on_server "$1" get --raw "/apis/$collection"
   done
+  # A field stays if the stored object has it, and the oldest release adds a default maxUnavailable with each write.
+  eventually "$1 deletes the StatefulSet" on_server "$1" delete statefulset new-fields --ignore-not-found >/dev/null
   output=$(eventually "$1 accepts the StatefulSet" apply_new_fields "$1")
   [[ $(grep -c 'the field was dropped' <<<"$output") == 2 && $output == *stored:, ]] ||
     die "$1 did not drop both new fields with a warning: $output"
