@@ -48,7 +48,7 @@ say "installing the package's dependencies"
 # shellcheck disable=SC2016
 in_tree sh -ec '
   apt-get update -qq
-  apt-get install -y -qq --no-install-recommends procps systemd-sysv
+  apt-get install -y -qq --no-install-recommends e2fsprogs procps systemd-sysv
   apt-get satisfy -y -qq --no-install-recommends "$(dpkg-deb --field /packages/kybern.deb Depends)"
 ' >"$tree/apt.log" 2>&1 || { tail -n 20 "$tree/apt.log"; die "the package's dependencies cannot be installed"; }
 for machine in first second; do cp -a --one-file-system "$tree" "$tree.$machine"; done
