@@ -59,10 +59,7 @@ mod tests {
     #[test]
     fn reasons_are_classified_and_access_is_listed_in_full() {
         for Group { reason, cases } in KnownDifferences::read().expect("a valid file").0 {
-            assert!(
-                ["Newer. ", "Deliberate. ", "Fault. "].into_iter().any(|class| reason.starts_with(class)),
-                "{reason}"
-            );
+            assert!(["Newer. ", "Deliberate. "].into_iter().any(|class| reason.starts_with(class)), "{reason}");
             for (name, expected) in cases {
                 assert!(!(name.starts_with("access/") && expected.contains("...")), "{name}");
             }
