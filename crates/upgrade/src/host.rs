@@ -309,7 +309,8 @@ fn install_package(package: OsString) -> Result<()> {
     let _ = run_blocking(package_tool("dpkg", &["--configure".into(), "--pending".into()]), PACKAGE_TIMEOUT);
     let options = ["--quiet", "install", "--yes", "--reinstall", "--option=Dpkg::Options::=--force-confold"];
     let mut arguments = options.map(OsString::from).to_vec();
-    arguments.push(package);
+    // A newly recommended package would make the upgrade fail on a machine that is offline.
+    arguments.extend(["--no-install-recommends".into(), package]);
     run_blocking(package_tool("apt-get", &arguments), PACKAGE_TIMEOUT)
 }
 
