@@ -38,6 +38,14 @@ pub fn with_revision(encoded: &EncodedObject, revision: u64) -> Bytes {
     Bytes::from([before, digits.as_bytes(), after].concat())
 }
 
+/// Removes the empty `resourceVersion` from encoded bytes, for an object that has never been stored.
+pub fn without_revision_placeholder(encoded: &[u8]) -> Bytes {
+    const OPENING: &[u8] = br#"{"metadata":{"#;
+    // The extra byte is the closing quote.
+    let rest = encoded.get(STORED_PREFIX.len() + 1..).unwrap_or_default();
+    Bytes::from([OPENING, rest.strip_prefix(b",").unwrap_or(rest)].concat())
+}
+
 fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
     let empty = Map::new();
     let object = tree.as_object().unwrap_or(&empty);
@@ -81,7 +89,10 @@ pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<
     } else {
         let mut tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
         convert_to(served, &mut tree);
-        stored_bytes(&tree, &object.revision.to_string())
+        match object.revision {
+            0 => without_revision_placeholder(&stored_bytes(&tree, "")),
+            revision => stored_bytes(&tree, &revision.to_string()),
+        }
     };
     // The prefix has its own opening brace, so the one in `body` is skipped.
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))

@@ -41,7 +41,9 @@ pub use decode::{
     BodyType, DecodedBody, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
     keep_stored_template, parse_yaml, reset_status,
 };
-pub use encode::{EncodedObject, encode, list_header, render, served_tree, to_yaml, with_revision};
+pub use encode::{
+    EncodedObject, encode, list_header, render, served_tree, to_yaml, with_revision, without_revision_placeholder,
+};
 pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
 pub(crate) use json_reader::without_managed_fields;

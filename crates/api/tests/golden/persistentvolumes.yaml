@@ -9,7 +9,7 @@ defaulted:
       hostPath: {path: /d, type: ""}
       persistentVolumeReclaimPolicy: Retain
       volumeMode: Filesystem
-    status: {phase: Pending}
+    status: {phase: Pending, lastPhaseTransitionTime: "2026-01-01T01:00:00Z"}
 - from: {spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], iscsi: {targetPortal: p, iqn: q, lun: 1}}}
   to:
     spec:
@@ -18,7 +18,7 @@ defaulted:
       iscsi: {targetPortal: p, iqn: q, lun: 1, iscsiInterface: default}
       persistentVolumeReclaimPolicy: Retain
       volumeMode: Filesystem
-    status: {phase: Pending}
+    status: {phase: Pending, lastPhaseTransitionTime: "2026-01-01T01:00:00Z"}
 rows:
 - - spec: {capacity: {storage: 1Gi}, accessModes: [ReadOnlyMany, ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, claimRef: {namespace: ns, name: c}, storageClassName: s, volumeMode: Filesystem}
     status: {phase: Bound}

@@ -93,7 +93,7 @@ defaulted:
     status:
       phase: Pending
       qosClass: Guaranteed
-      conditions: [{type: PodScheduled, status: "False", reason: SchedulingGated, message: Scheduling is blocked due to non-empty scheduling gates}]
+      conditions: [{type: PodScheduled, status: "False", reason: SchedulingGated, message: Scheduling is blocked due to non-empty scheduling gates, lastTransitionTime: "2026-01-01T01:00:00Z"}]
 rows:
 - [{spec: {containers: [{name: c}]}, status: {phase: Pending}}, [a, 0/1, Pending, "0", 60m, <none>, <none>, <none>, <none>]]
 - - spec: {nodeName: "n", containers: [{name: c}], readinessGates: [{conditionType: x/y}]}

@@ -48,3 +48,16 @@
   steps:
   - {create: {spec: {}}, absent: [/metadata/generation]}
   - {merge: {spec: {podInfoOnMount: true}}, values: {/metadata/generation: 1}}
+- name: a DaemonSet has both limits of a rolling update that it does not use
+  apiVersion: apps/v1
+  kind: DaemonSet
+  base: *workload
+  steps:
+  - create: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: {}}}}
+    values: {/spec/updateStrategy/rollingUpdate: {maxSurge: 0, maxUnavailable: 0}}
+    owns: {"/f:metadata/f:annotations/f:deprecated.daemonset.template.generation": {}}
+- name: a ServiceCIDR has no generation
+  apiVersion: networking.k8s.io/v1
+  kind: ServiceCIDR
+  steps:
+  - {create: {spec: {cidrs: [10.199.0.0/24]}}, absent: [/metadata/generation]}

@@ -153,14 +153,6 @@ pub fn with_revision(object: &Object, revision: u64) -> Object {
     Object { metadata: object.metadata.clone(), revision, bytes: bytes.into() }
 }
 
-/// Removes the empty `resourceVersion` placeholder from an object that was encoded for the store.
-pub fn without_revision_placeholder(encoded: &[u8]) -> Bytes {
-    const OPENING: &[u8] = br#"{"metadata":{"#;
-    // The extra byte is the placeholder's closing quote.
-    let rest = encoded.get(REVISION_PREFIX.len() + 1..).unwrap_or_default();
-    Bytes::from([OPENING, rest.strip_prefix(b",").unwrap_or(rest)].concat())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

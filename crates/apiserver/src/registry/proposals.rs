@@ -247,7 +247,7 @@ impl ObjectWriter<'_> {
         let revision = old.map_or(0, |o| o.revision);
         let bytes = match old {
             Some(_) => codec::with_revision(&encoded, revision),
-            None => crate::registry::encryption::without_revision_placeholder(&encoded.bytes),
+            None => codec::without_revision_placeholder(&encoded.bytes),
         };
         Object { metadata: Arc::new(encoded.metadata), revision, bytes: bytes.into() }
     }

@@ -61,6 +61,7 @@ async fn token_is_reviewed_for_the_requested_audiences() {
         (&vault_token, json!(["other", "backup", "vault"]), Some(json!(["backup", "vault"]))),
         (&vault_token, json!(["other"]), None),
     ];
+    let rejection = json!({"user": {}, "error": "invalid bearer token"});
     for (token, audiences, valid_audiences) in cases {
         let status = review(&admin, token, &audiences).await;
         match valid_audiences {
@@ -69,13 +70,22 @@ async fn token_is_reviewed_for_the_requested_audiences() {
                 assert_eq!(status["audiences"], expected);
                 assert_eq!(status["user"]["username"], "system:serviceaccount:default:web");
             }
-            None => {
-                assert_eq!((&status["authenticated"], &status["user"]), (&json!(false), &Value::Null), "{audiences}");
-            }
+            None => assert_eq!(status, rejection, "{audiences}"),
         }
     }
     let forged_token = format!("{}x", &default_token[..default_token.len() - 1]);
-    assert_eq!(review(&admin, &forged_token, &json!([])).await["authenticated"], false);
+    assert_eq!(review(&admin, &forged_token, &json!([])).await, rejection);
+}
+
+#[tokio::test]
+async fn a_denied_review_has_managed_fields_and_no_empty_reason() {
+    let server = Builder::default().authorizer(Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
+    let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews?fieldManager=me";
+    let spec = json!({"user": "jane", "resourceAttributes": {"verb": "get", "resource": "secrets"}});
+    let review = server.call("POST", path, &json!({"spec": spec})).await.json();
+    assert_eq!(review["status"], json!({"allowed": false}));
+    assert_eq!(review["metadata"]["managedFields"][0]["manager"], "me");
+    assert!(review["metadata"]["creationTimestamp"].is_null(), "{review}");
 }
 
 /// The Node authoriser lets a node list the pods that run on it, and no others.

@@ -266,6 +266,16 @@ async fn reviews_and_evictions_honour_field_validation() {
 }
 
 #[tokio::test]
+async fn a_dry_run_create_in_a_converted_version_has_no_resource_version() {
+    let server = TestServer::start().await;
+    let path = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers?dryRun=All";
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+    let autoscaler = json!({"metadata": {"name": "a"}, "spec": {"maxReplicas": 1, "scaleTargetRef": target}});
+    let response = server.call("POST", path, &autoscaler).await;
+    assert_eq!((response.code, response.json()["metadata"].get("resourceVersion")), (201, None), "{}", response.text());
+}
+
+#[tokio::test]
 async fn a_dry_run_shows_the_addresses_and_ports_of_a_service() {
     let server = TestServer::start().await;
     let mut service = objects::service("s");

@@ -44,6 +44,10 @@ struct DaemonSet;
 
 impl Strategy for DaemonSet {
     fn set_defaults(&self, obj: &mut Value) {
+        // Set before `prepare` counts the generation, so that the writer owns the annotation, as in Kubernetes.
+        if let Some(annotations) = annotations_mut(obj) {
+            tree::set_if_absent(annotations, TEMPLATE_GENERATION, "0");
+        }
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::set_if_absent(spec, "revisionHistoryLimit", 10);
         if let Some(strategy) = tree::object_or_insert(spec, "updateStrategy") {
@@ -52,6 +56,10 @@ impl Strategy for DaemonSet {
                 && let Some(rolling_update) = tree::object_or_insert(strategy, "rollingUpdate")
             {
                 tree::set_if_absent(rolling_update, "maxUnavailable", 1);
+            }
+            // Kubernetes stores both limits, even if the strategy does not use them.
+            if let Some(rolling_update) = strategy.get_mut("rollingUpdate") {
+                tree::set_if_absent(rolling_update, "maxUnavailable", 0);
                 tree::set_if_absent(rolling_update, "maxSurge", 0);
             }
         }
@@ -79,9 +87,7 @@ impl Strategy for DaemonSet {
                 template_generation(old).unwrap_or(1).saturating_add(is_template_changed.into())
             }
         };
-        if let Some(annotations) =
-            tree::object_or_insert(obj, "metadata").and_then(|m| tree::object_or_insert(m, "annotations"))
-        {
+        if let Some(annotations) = annotations_mut(obj) {
             annotations[TEMPLATE_GENERATION] = generation.to_string().into();
         }
     }
@@ -104,6 +110,10 @@ impl Strategy for DaemonSet {
         }
         spec.field("revisionHistoryLimit").not_negative(out);
     }
+}
+
+fn annotations_mut(obj: &mut Value) -> Option<&mut Value> {
+    tree::object_or_insert(tree::object_or_insert(obj, "metadata")?, "annotations")
 }
 
 fn validate_rolling_update(rolling_update: &Field<'_, '_>, out: &mut Causes) {

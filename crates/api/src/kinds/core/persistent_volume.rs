@@ -5,6 +5,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text, text_or};
 use crate::kinds::cells;
 use crate::kinds::pod_defaults;
+use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
@@ -39,6 +40,20 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
+/// Records when the phase last changed, unless the client has sent a new time.
+fn set_transition_time(status: &mut Value, old: Option<&Value>, now: jiff::Timestamp) {
+    const TIME: &str = "lastPhaseTransitionTime";
+    let old = old.unwrap_or(&Value::Null);
+    if !tree::is_unset(status.get(TIME)) && status.get(TIME) != old.get(TIME) {
+        return;
+    }
+    if status.get("phase") == old.get("phase") {
+        tree::copy(status, old, TIME);
+    } else if let Some(status) = status.as_object_mut() {
+        status.insert(TIME.into(), time::rfc3339(now).into());
+    }
+}
+
 struct PersistentVolume;
 
 impl Strategy for PersistentVolume {
@@ -55,9 +70,12 @@ impl Strategy for PersistentVolume {
             tree::set_default(status, "phase", "Pending");
         }
     }
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+    fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() {
             self.set_defaults(obj);
+        }
+        if let Some(status) = obj.get_mut("status") {
+            set_transition_time(status, old.and_then(|old| old.get("status")), ctx.now);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
@@ -75,5 +93,28 @@ impl Strategy for PersistentVolume {
     }
     fn returns_deleted_object(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_json::json;
+
+    #[test]
+    fn the_transition_time_follows_the_phase() {
+        const NOW: &str = "1970-01-01T00:00:00Z";
+        let old = json!({"phase": "Bound", "lastPhaseTransitionTime": "old"});
+        for (phase, sent, expected) in [
+            ("Bound", None, "old"),
+            ("Bound", Some("new"), "new"),
+            ("Released", None, NOW),
+            ("Released", Some("old"), NOW),
+            ("Released", Some("new"), "new"),
+        ] {
+            let mut status = json!({"phase": phase, "lastPhaseTransitionTime": sent});
+            set_transition_time(&mut status, Some(&old), jiff::Timestamp::UNIX_EPOCH);
+            assert_eq!(status["lastPhaseTransitionTime"], expected, "{phase} {sent:?}");
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::qos;
 use crate::kind::{Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
 use crate::kinds::{pod_defaults, workload};
+use crate::meta::time;
 use crate::object::ObjectMeta;
 use crate::quota;
 use crate::static_pods::is_mirror_pod;
@@ -76,6 +77,7 @@ impl Strategy for Pod {
                 obj["status"]["conditions"] = json!([{
                     "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
                     "message": "Scheduling is blocked due to non-empty scheduling gates",
+                    "lastTransitionTime": time::rfc3339(ctx.now),
                 }]);
             }
         }

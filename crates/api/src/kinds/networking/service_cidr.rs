@@ -26,6 +26,9 @@ pub(super) fn kind_def() -> KindDef {
 struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
+    fn tracks_generation(&self, _def: &KindDef) -> bool {
+        false
+    }
     /// Adds a finalizer to new objects, so that no range is deleted while its addresses are in use.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         let (None, Some(metadata)) = (old, obj.get_mut("metadata")) else { return };

@@ -6,7 +6,8 @@ use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
 use crate::error::no_such_path;
 use crate::registry::kinds::Resource;
-use crate::registry::metadata;
+use crate::registry::schemas::stored_schema;
+use crate::registry::{field_ownership, metadata};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::RequestBody;
 use crate::request::write_options::WriteOptions;
@@ -72,8 +73,15 @@ pub(crate) async fn run(
         let credentials = Credentials { bearer, now: auth.now.as_second(), ..Credentials::default() };
         server.access.run_authenticators(&credentials).await;
     }
-    obj["status"] = server.access.resolve_decision(|calls| handler(calls, &auth, &obj)).await?;
-    obj["metadata"]["creationTimestamp"] = metadata::format_time(auth.now).into();
+    let status = server.access.resolve_decision(|calls| handler(calls, &auth, &obj)).await?;
+    // For two kinds, Kubernetes returns a new object instead of the request's.
+    match def.plural.as_str() {
+        "selfsubjectreviews" => obj = json!({"metadata": {"creationTimestamp": metadata::format_time(auth.now)}}),
+        "selfsubjectrulesreviews" => obj = json!({"metadata": {}}),
+        _ => field_ownership::update_managed_fields(resource, (&options.field_manager, "", auth.now), &mut obj, None)?,
+    }
+    obj["status"] = status;
+    codec::normalize_zeros(&stored_schema(resource)?, &mut obj);
     Ok(VerbOutput::Tree(codec::served_tree(def, resource.served(), obj), 201))
 }
 
@@ -125,7 +133,7 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
     }
     Ok(match authenticated_user {
         Some(user) => json!({"authenticated": true, "user": user, "audiences": valid_audiences}),
-        None => json!({"authenticated": false, "error": "the token is not valid"}),
+        None => json!({"error": "invalid bearer token"}),
     })
 }
 
