@@ -89,13 +89,27 @@
 - name: managedFields may not be sent
   config: {metadata: {name: a, managedFields: [{}]}}
   error: metadata.managedFields must be nil
-- name: a manager's entry is replaced across API versions
+- name: entries of API versions that are not served neither conflict nor prune
   live:
     metadata:
       name: a
       managedFields:
       - {manager: me, operation: Apply, apiVersion: apps/v1beta2, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:paused": {}}}}
-      - {manager: me, operation: Apply, apiVersion: apps/v1beta1, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:replicas": {}}}}
+      - {manager: old, operation: Apply, apiVersion: apps/v1beta1, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:replicas": {}}}}
+      - {manager: new, operation: Apply, apiVersion: apps/v1, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:minReadySeconds": {}}}}
+    spec: {replicas: 1, paused: true, minReadySeconds: 1}
+  config: {metadata: {name: a}, spec: {replicas: 2}}
+  result: {metadata: {name: a}, spec: {replicas: 2, paused: true, minReadySeconds: 1}}
+  entries:
+    'me Apply ': '{"f:spec":{"f:replicas":{}}}'
+    'new Apply ': '{"f:spec":{"f:minReadySeconds":{}}}'
+- name: a manager's duplicate entries are replaced
+  live:
+    metadata:
+      name: a
+      managedFields:
+      - {manager: me, operation: Apply, apiVersion: apps/v1, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:paused": {}}}}
+      - {manager: me, operation: Apply, apiVersion: apps/v1, fieldsType: FieldsV1, fieldsV1: {"f:spec": {"f:replicas": {}}}}
     spec: {replicas: 1, paused: true}
   config: {metadata: {name: a}, spec: {replicas: 2}}
   result: {metadata: {name: a}, spec: {replicas: 2}}

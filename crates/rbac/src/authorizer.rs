@@ -179,10 +179,11 @@ impl Authorizer for UnionAuthorizer {
         let (mut resource_rules, mut non_resource_rules) = (Vec::new(), Vec::new());
         for rule in rules {
             if !rule.resources.is_empty() {
-                resource_rules.push(json!({
-                    "verbs": rule.verbs, "apiGroups": rule.api_groups,
-                    "resources": rule.resources, "resourceNames": rule.resource_names,
-                }));
+                let mut entry = json!({"verbs": rule.verbs, "apiGroups": rule.api_groups, "resources": rule.resources});
+                if !rule.resource_names.is_empty() {
+                    entry["resourceNames"] = json!(rule.resource_names);
+                }
+                resource_rules.push(entry);
             }
             if !rule.non_resource_urls.is_empty() {
                 non_resource_rules.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));

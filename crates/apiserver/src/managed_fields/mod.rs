@@ -15,7 +15,7 @@ mod set;
 mod tree;
 
 pub use changes::{Changes, changes, claimed_fields, item_key};
-pub use schema_changes::adapt_to_schema;
+pub use schema_changes::{adapt_to_schema, drop_unserved_versions};
 pub use set::FieldSet;
 pub use tree::FieldTree;
 
@@ -269,6 +269,7 @@ pub fn update_managers(
     if old.is_some() && entries.is_empty() {
         return;
     }
+    drop_unserved_versions(&mut entries, def, writer.api_version);
     let changes = changes(node, old, new, OwnershipScope::of(def, writer.subresource));
     if !changes.is_empty() {
         if def.is_custom() {

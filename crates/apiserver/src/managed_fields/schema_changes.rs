@@ -1,9 +1,22 @@
-//! Adapts the stored field sets of a custom resource to its current schema.
+//! Adapts stored managed fields to a kind's current schema and API versions.
 
 use super::set::{Element, FieldSetBuilder, children, is_set_member};
 use super::{ManagedFieldsEntry, Operation};
+use kybern_api::kind::KindDef;
 use kybern_api::schema::SchemaNode;
 use kybern_json::{Map, Value};
+
+/// Removes a built-in kind's entries for API versions that are not served, such as `apps/v1beta2` in an object from an
+/// old cluster. `api_version` is the version of the request.
+pub fn drop_unserved_versions(entries: &mut Vec<ManagedFieldsEntry>, def: &KindDef, api_version: &str) {
+    if def.is_custom() || entries.iter().all(|entry| entry.api_version == api_version) {
+        return;
+    }
+    // Events are served in two groups.
+    let defs = kybern_api::kinds::table().iter().filter(|other| other.kind == def.kind);
+    let served: Vec<String> = defs.flat_map(|def| def.served.iter().map(|version| def.api_version(version))).collect();
+    entries.retain(|entry| entry.api_version == api_version || served.contains(&entry.api_version));
+}
 
 /// Adapts the entries to `node`, the schema of `api_version`.
 ///

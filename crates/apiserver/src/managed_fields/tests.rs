@@ -52,6 +52,23 @@ fn writes_transfer_field_ownership() {
 }
 
 #[test]
+fn entries_of_all_served_versions_are_kept() {
+    for (kind, request, served, unserved) in [
+        ("Event", "v1", "events.k8s.io/v1", "events.k8s.io/v1beta1"),
+        ("HorizontalPodAutoscaler", "autoscaling/v2", "autoscaling/v1", "autoscaling/v2beta2"),
+    ] {
+        let def = kybern_api::kinds::table().iter().find(|def| def.kind == kind).unwrap();
+        let entry = |api_version| {
+            let writer = WriterInfo { manager: "m", subresource: "", api_version, now: NOW.parse().unwrap() };
+            ManagedFieldsEntry::new(&writer, Operation::Update, FieldSet::default())
+        };
+        let mut entries = vec![entry(request), entry(unserved), entry(served)];
+        drop_unserved_versions(&mut entries, def, request);
+        assert_eq!(entries, [entry(request), entry(served)]);
+    }
+}
+
+#[test]
 fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
     let (def, node) = deployment();
     let mut tree = kybern_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 0}});

@@ -41,6 +41,7 @@ pub fn apply(
     let mut entry =
         ManagedFieldsEntry::new(writer, Operation::Apply, managed_fields::claimed_fields(node, &config, scope));
     let mut entries = live.map(|live| live_entries(node, live, scope, writer)).unwrap_or_default();
+    managed_fields::drop_unserved_versions(&mut entries, def, writer.api_version);
     if def.is_custom() {
         managed_fields::adapt_to_schema(&mut entries, node, writer.api_version);
     }

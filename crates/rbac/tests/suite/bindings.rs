@@ -165,7 +165,7 @@ fn rules_review_lists_the_users_rules_in_the_namespace() {
     assert_eq!(
         rules("bob,team", "blue"),
         json!({
-            "resourceRules": [{ "verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"], "resourceNames": [] }],
+            "resourceRules": [{ "verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"] }],
             "nonResourceRules": [], "incomplete": false,
         })
     );

@@ -94,8 +94,6 @@ impl Strategy for Node {
             tree::set_if_absent(status, "allocatable", capacity);
         }
         if let Some(spec) = obj.get_mut("spec") {
-            // Dynamic node configuration was removed in v1.24.
-            tree::remove(spec, "configSource");
             let first_cidr = tree::list(spec, "podCIDRs").first().cloned();
             match (tree::text(spec, "podCIDR").to_owned(), first_cidr) {
                 (pod_cidr, None) if !pod_cidr.is_empty() => tree::set_default(spec, "podCIDRs", vec![pod_cidr]),
@@ -105,6 +103,10 @@ impl Strategy for Node {
         }
     }
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        // Dynamic node configuration was removed in v1.24.
+        if let Some(spec) = obj.get_mut("spec") {
+            tree::remove(spec, "configSource");
+        }
         set_taint_times(ctx, obj, old);
         resolve_pod_cidr_conflict(obj, old);
     }

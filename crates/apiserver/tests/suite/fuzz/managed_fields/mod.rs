@@ -34,7 +34,8 @@ fn managed_fields_match_the_reference_implementation() {
             add_managed_fields(&mut new, stored.as_ref(), &mut run.random);
             let manager = *run.random.choose(&["kubectl", "manager", "a \"b\"\\"]);
             let subresource = *run.random.choose(&["", "", "status"]);
-            let api_version = *run.random.choose(&["v1", "v1", "apps/v1"]);
+            let served = def.api_version(def.stored_version());
+            let api_version = *run.random.choose(&[served.as_str(), served.as_str(), "apps/v1"]);
             let now = Timestamp::from_second(write_index).expect("a time");
             let writer = WriterInfo { manager, subresource, api_version, now };
             stored = Some(write(def, stored.as_ref(), &new, &writer));
@@ -83,7 +84,7 @@ fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &WriterInfo
     let bytes = codec::with_revision(&codec::encode(def, &new), 7);
     let mut actual = reference::read_entries(&kybern_json::from_slice(&bytes).expect("JSON")).unwrap_or_default();
     for entries in [&mut actual, &mut expected] {
-        entries.retain(|_, (_, paths)| !paths.is_empty());
+        entries.retain(|_, (.., paths)| !paths.is_empty());
     }
     assert_eq!(actual, expected, "{text}");
     bytes

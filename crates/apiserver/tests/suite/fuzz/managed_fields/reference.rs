@@ -23,8 +23,8 @@ const UNTRACKED_METADATA: [&str; 10] = [
 
 type Paths = BTreeSet<Vec<String>>;
 
-/// The time and the paths of each entry, by its manager, its subresource and, for an update, its API version.
-pub type Entries = BTreeMap<(String, String, Option<String>), (String, Paths)>;
+/// The API version, time and paths of each entry, by its manager, its subresource and, for an update, its API version.
+pub type Entries = BTreeMap<(String, String, Option<String>), (String, String, Paths)>;
 
 /// Reads the entries of an object. Returns `None` if it has none, or if one of them is malformed.
 pub fn read_entries(object: &Value) -> Option<Entries> {
@@ -39,7 +39,7 @@ pub fn read_entries(object: &Value) -> Option<Entries> {
         };
         let mut paths = Paths::new();
         add_members(&entry["fieldsV1"], &[], &mut paths);
-        Some(((text("manager"), text("subresource"), api_version), (text("time"), paths)))
+        Some(((text("manager"), text("subresource"), api_version), (text("apiVersion"), text("time"), paths)))
     };
     object["metadata"]["managedFields"].as_array().filter(|entries| !entries.is_empty())?.iter().map(read).collect()
 }
@@ -73,6 +73,10 @@ pub fn entries_after(
     if old.is_some() && (is_reset || entries.is_empty()) {
         return Entries::new();
     }
+    entries.retain(|_, (version, ..)| {
+        let serves = |def: &KindDef| def.served.iter().any(|served| def.api_version(served) == *version);
+        *version == writer.api_version || kybern_api::kinds::table().iter().filter(|d| d.kind == def.kind).any(serves)
+    });
     let mut empty_object = json!({"metadata": {}});
     codec::normalize_zeros(node, &mut empty_object);
     let mut comparison = Comparison::default();
@@ -85,12 +89,13 @@ pub fn entries_after(
     };
     comparison.changed.retain(is_tracked);
     comparison.removed.retain(is_tracked);
-    for (_, paths) in entries.values_mut() {
+    for (.., paths) in entries.values_mut() {
         paths.retain(|path| !comparison.changed.contains(path) && !comparison.removed.contains(path));
     }
     if !comparison.changed.is_empty() {
         let identity = (writer.manager.into(), writer.subresource.into(), Some(writer.api_version.into()));
-        let (entry_time, paths) = entries.entry(identity).or_default();
+        let (version, entry_time, paths) = entries.entry(identity).or_default();
+        *version = writer.api_version.into();
         *entry_time = time::rfc3339(writer.now);
         paths.extend(comparison.changed);
     }
