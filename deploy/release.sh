@@ -24,7 +24,6 @@ build() { # [ARCH]
       rustup target add aarch64-unknown-linux-gnu || die_downloading "Rust's standard library for arm64"
   fi
   cargo fetch --locked || die_downloading "the crates in Cargo.lock"
-  deploy/build-rocksdb.sh
   cargo xtask package "${kinds[@]}" --arch "$target" --out "$directory"
   # Signing writes one list for all architectures.
   rm "$directory/SHA256SUMS"

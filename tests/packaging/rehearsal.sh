@@ -9,11 +9,12 @@ cd "$here/../.."
 require_root "start a simulated machine"
 version=$(sed -n '0,/^version = "\(.*\)"/s//\1/p' Cargo.toml) release=$KYBERN_CACHE/rehearsal
 grep -qw "^## $version" CHANGELOG.md || die "CHANGELOG.md has no section $version"
+deploy/setup.sh --no-build
+previous=$(tests/support/old-release.sh "${1:-a2d14765}")
 rm -rf "$release"
 for target in amd64 arm64; do deploy/release.sh build "$release" "$target"; done
 key=$(openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256)
 RELEASE_KEY=$key deploy/release.sh sign "$release" "v$version"
-previous=$(tests/support/old-release.sh "${1:-a2d14765}")
 
 . deploy/debian-tree.sh
 . tests/support/machine.sh
@@ -30,28 +31,33 @@ cat >"$tree/packages/steps.sh" <<'STEPS'
 cd /packages
 . ./package-checks.sh
 export KUBECONFIG=/etc/kybern/kybern.yaml
-deploy() {
-  kubectl create deployment web --image kybern.local/pause:1
-  kubectl rollout status deployment/web --timeout 120s
+deploy() { # NAME
+  kubectl create deployment "$1" --image kybern.local/pause:1
+  kubectl rollout status "deployment/$1" --timeout 120s
 }
-containers() { kubectl get pods --output 'jsonpath={..containerID}'; }
+# Prints the process IDs of the containers, and fails if there are none.
+containers() { pgrep --parent "$(pgrep --delimiter , containerd-shim)"; }
 
 say "installing from a web server"
 busybox httpd -p 127.0.0.1:8000 -h /packages
 curl -fsS http://127.0.0.1:8000/install.sh | sh -s - --from http://127.0.0.1:8000 --release-key key.pem --with-agent
 expect "$1" kybern --version
-deploy
+deploy first
 kybern uninstall --yes
 
 say "upgrading the previous release"
 previous/install.sh --with-agent
-deploy
+deploy first
 before=$(containers)
 kybern upgrade --release-key key.pem --to "./kybern-$1-linux-amd64"
 for role in server agent; do wait_for cmp "kybern-$1-linux-amd64" "/proc/$(main_process "kybern-$role")/exe"; done
 wait_for kybern status
-[ "$(containers)" = "$before" ] || die "the upgrade has restarted containers"
+deploy second
+for process in $before; do kill -0 "$process" || die "the upgrade has restarted containers"; done
 STEPS
 start_machine rehearsal "$tree" 10.0.0.2
-on rehearsal sh -e /packages/steps.sh "$version"
+on rehearsal sh -e /packages/steps.sh "$version" || {
+  on rehearsal journalctl --no-pager --lines 50 --unit 'kybern-*'
+  die "the rehearsal has failed"
+}
 say "the release $version in $release installs and upgrades"

@@ -9,6 +9,7 @@ commit=$(git rev-parse --short=12 "${1:-6b955de}^{commit}")
 old=$KYBERN_CACHE/releases/$commit-$profile
 if [ ! -x "$old/kybern" ]; then
   say "building the release $commit" >&2
+  deploy/build-rocksdb.sh >&2
   rm -rf "$old"
   mkdir -p "$old/source"
   git archive "$commit" | tar -x -C "$old/source"
