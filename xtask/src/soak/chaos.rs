@@ -3,7 +3,7 @@
 //! acknowledged write may have been lost.
 
 use super::SoakOptions;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
 use super::workloads::{check_job, indexed_job};
 use anyhow::{Context, Result, ensure};
@@ -51,7 +51,10 @@ struct ExpectedState {
 pub(super) fn run(options: SoakOptions) -> Result<()> {
     let mut random = Random::new(options.seed());
     let inventory = Inventory::take()?;
-    let cluster = Cluster::create("chaos", 3, 3)?;
+    // Without retention, deleted volumes must leave no files behind.
+    let extra_create_args = &["--node-arg=--deleted-volume-retention=0s"];
+    let config = ClusterConfig { servers: 3, nodes: 3, extra_create_args, ..ClusterConfig::new("chaos")? };
+    let cluster = Cluster::create_with(config)?;
     let idle_resources = pod_resources(&cluster);
     let mut expected_state = ExpectedState::default();
     cluster.apply(&writer_stateful_set())?;
@@ -294,20 +297,32 @@ fn delete_all(cluster: &Cluster, idle_resources: &BTreeMap<String, usize>) -> Re
 
 /// Counts the resources that pods use on the nodes.
 fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
-    let count_entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
     let mut counts = BTreeMap::new();
     for node in HOSTS.iter().filter(|host| host.starts_with("node")) {
         let data_dir = cluster.host_dir(node);
         let containerd = Path::new("/run/kybern/chaos").join(node).join("containerd");
         counts.insert(format!("{node}: pod directories"), count_entries(&data_dir.join("pods")));
         counts.insert(format!("{node}: addresses"), count_addresses(&data_dir.join("cni/addresses/addresses")));
-        counts.insert(format!("{node}: volumes"), count_entries(&data_dir.join("storage")));
+        counts.insert(format!("{node}: volumes"), count_volume_files(&data_dir.join("storage")));
         let namespaces = containerd.join("io.containerd.grpc.v1.cri/netns");
         counts.insert(format!("{node}: network namespaces"), count_entries(&namespaces));
         let tasks = containerd.join("io.containerd.runtime.v2.task/k8s.io");
         counts.insert(format!("{node}: containers"), count_entries(&tasks));
     }
     counts
+}
+
+fn count_entries(directory: &Path) -> usize {
+    std::fs::read_dir(directory).map_or(0, Iterator::count)
+}
+
+/// Counts the volumes, and the contents of the directories that a node keeps beside them, such as `.trash`.
+fn count_volume_files(storage: &Path) -> usize {
+    let count = |entry: std::fs::DirEntry| {
+        let is_hidden_dir = entry.file_name().to_string_lossy().starts_with('.') && entry.path().is_dir();
+        if is_hidden_dir { count_entries(&entry.path()) } else { 1 }
+    };
+    std::fs::read_dir(storage).into_iter().flatten().flatten().map(count).sum()
 }
 
 /// Counts the allocated pod IP addresses. Skips the lock file and the file that records the last allocation.
