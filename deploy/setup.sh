@@ -26,7 +26,7 @@ if is_root; then
 fi
 [ "${1:-}" != --no-build ] || exit 0
 
-[ -d "$program_dir/deps" ] || say "the first build takes 15 to 25 minutes on two cores"
+[ -d "$program_dir/deps" ] || say "the first build takes about 30 minutes on two cores"
 cargo fetch --locked || die_downloading "the crates in Cargo.lock"
 deploy/build-rocksdb.sh
 say "building kybern"
