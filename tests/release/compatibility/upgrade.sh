@@ -13,8 +13,8 @@ export KYBERN KUBECTL
 [ "$(id -u)" = 0 ] || die "a dev cluster needs root; run this script with sudo"
 old=$("$here/../../support/old-release.sh" "${1:-}")
 # The feature levels of the clusters that the older release and this one create.
-case $("$old" --version) in *" 0.1."*) old_level=1 ;; *" 0.2."*) old_level=2 ;; *) old_level=3 ;; esac
-new_level=3
+case $("$old" --version) in *" 0.1."*) old_level=1 ;; *" 0.2."*) old_level=2 ;; *" 0.3."*) old_level=3 ;; *) old_level=4 ;; esac
+new_level=4
 
 name=upgrade
 servers=(server-1 server-2 server-3)
