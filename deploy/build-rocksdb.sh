@@ -52,8 +52,13 @@ all: \$(OBJS)
 	@\$(CXX) \$(CXXFLAGS) -c \$*.cc -o \$@.partial && mv \$@.partial \$@
 	@echo "  compiled \$\$(ls $work/*.o | wc -l) of \$(words \$(OBJS)) files"
 M
-# A compiler needs up to 2 GB.
-jobs=$(awk -v cores="$(nproc)" '/^MemAvailable:/ { n = int($2 / 2000000); print (n < 1 ? 1 : n < cores ? n : cores) }' /proc/meminfo)
+# A compiler needs up to 2 GB. In a container, /proc/meminfo describes the host, so the cgroup's limit counts too.
+kilobytes=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)
+for file in /sys/fs/cgroup/{memory.max,memory/memory.limit_in_bytes}; do
+  if limit=$(grep -sx '[0-9]*' "$file") && ((limit / 1024 < kilobytes)); then kilobytes=$((limit / 1024)); fi
+done
+jobs=$((kilobytes / 2000000)) cores=$(nproc)
+jobs=$((jobs < 1 ? 1 : jobs < cores ? jobs : cores))
 make -s --no-builtin-rules -j"$jobs" -f "$work/Makefile" all || die_building RocksDB
 mv "$work/librocksdb.a" "$ROCKSDB_LIB_DIR/librocksdb.a"
 echo "$version" >"$stamp"
