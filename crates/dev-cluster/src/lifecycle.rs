@@ -70,6 +70,7 @@ pub fn start(cluster: &Cluster) -> Result<()> {
         routes::check(cluster)?;
         ports::check(cluster)?;
         net::up(cluster)?;
+        cluster.hosts.iter().try_for_each(|host| net::reconnect(cluster, host))?;
         if let Err(error) = start_daemon(cluster) {
             cleanup::kill_orphans(cluster)?;
             outside::remove(cluster)?;

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 const BRIDGE: &str = "hosts0";
 const MTU: u32 = 1500;
 
-/// Creates the namespaces and links that do not exist yet.
+/// Creates the namespaces and links that do not exist yet. A disconnected host stays disconnected.
 ///
 /// # Errors
 /// Fails if the kernel returns an error. Root is required.
@@ -111,13 +111,16 @@ fn attach_to_bridge(cluster: &Cluster, name: &str, host: Option<&Host>) -> Resul
     let bridge_netns = cluster.bridge_netns();
     let host_link = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
     let port_to_find = port.clone();
-    if in_netns(&bridge_netns, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
+    let is_new = in_netns(&bridge_netns, move || async move { Links::open()?.find(&port_to_find).await })?.is_none();
+    if is_new {
         create_veth_pair(cluster, &port, host, &host_link)?;
     }
-    let port_to_enable = port.clone();
+    let (port_to_enable, must_connect) = (port.clone(), is_new || host.is_none());
     in_netns(&bridge_netns, move || async move {
         let links = Links::open()?;
-        links.set_master(&port_to_enable, BRIDGE).await?;
+        if must_connect {
+            links.set_master(&port_to_enable, BRIDGE).await?;
+        }
         links.set_up(&port_to_enable).await
     })?;
     let address = host.map_or_else(|| cluster.machine_address(), |h| h.address);
@@ -231,6 +234,7 @@ mod tests {
         let connects_before_cut = can_connect(&node_netns, address);
         let machine_connects = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
         disconnect(&cluster, &node).unwrap();
+        up(&cluster).unwrap();
         let connects_during_cut = can_connect(&node_netns, address);
         reconnect(&cluster, &node).unwrap();
         let connects_after_heal = can_connect(&node_netns, address);
