@@ -13,7 +13,9 @@ use kybern_upgrade::HostProblem;
 pub(super) fn problems(server: &SnapshotSource, nodes: &Nodes) -> Vec<HostProblem> {
     let duplicates = nodes.duplicates().into_iter().map(|(node, addresses)| HostProblem {
         cause: format!("sees two machines that run as the node {node}: {addresses}"),
-        remedy: "turn off the copy; each machine has its own version of the node's volumes, so keep its disk".into(),
+        remedy: "turn off the copy, and keep its disk, which has its own version of the node's volumes; if the \
+                 original was refused, then move agent/duplicate in its data directory aside"
+            .into(),
     });
     let split = server.store.upgrade().and_then(|store| explain_split(&store));
     duplicates.chain(split).chain(check_clock(&server.manager.keys(), SystemClock::default().now())).collect()

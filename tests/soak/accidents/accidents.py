@@ -133,8 +133,8 @@ def new_name(shop: Shop, victim: Machine, random: Random) -> Outcome:
     return "", {}
 
 
-def clone(shop: Shop, victim: Machine, random: Random) -> Outcome:
-    """Boots a copy of a machine next to it. The copy of a single server is a cluster of its own, so that stays off."""
+def copy_disk(shop: Shop, victim: Machine, random: Random, has_server: bool) -> str:
+    """Copies a running machine to the clone. Returns a description."""
     copy, has_new_identity = shop.clone, random.random() < 0.5
     root = victim.root
     run("fsfreeze", "--freeze", root / "etc")
@@ -145,8 +145,14 @@ def clone(shop: Shop, victim: Machine, random: Random) -> Outcome:
     with copy.mounted() as root:
         if has_new_identity:
             copy.set_identity(root, "clone")
-        if len(shop.machines) == 1:
+        if not has_server:
             (root / "etc/kybern/server.off").touch()
+    return "with a new name and machine ID" if has_new_identity else "with the same name and machine ID"
+
+
+def clone(shop: Shop, victim: Machine, random: Random) -> Outcome:
+    """Boots a copy of a machine next to it. The copy of a single server is a cluster of its own, so that stays off."""
+    copy, description = shop.clone, copy_disk(shop, victim, random, has_server=len(shop.machines) > 1)
     copy.boot()
     wait_for("the refusal of the clone", (copy.root / DATA / "agent/duplicate").exists, interval=1)
     wait_for("doctor to name the clone", lambda: "runs as the node" in copy.attempt("kybern doctor")[1], interval=3)
@@ -154,7 +160,30 @@ def clone(shop: Shop, victim: Machine, random: Random) -> Outcome:
         raise RuntimeError("the clone runs pods")
     copy.turn_off()
     shop.roll_out()
-    return "with a new name and machine ID" if has_new_identity else "with the same name and machine ID", {}
+    return description, {}
+
+
+def clone_first(shop: Shop, victim: Machine, random: Random) -> Outcome:
+    """Boots an outdated copy of a node before the original. The rows that only the original has must come back."""
+    copy, description = shop.clone, copy_disk(shop, victim, random, has_server=False)
+    wait_for("a row that the copy lacks", lambda: shop.write_row(victim), interval=1)
+    # Rows that reach the copy would stay on its disk.
+    shop.is_database_paused = True
+    with victim.stopped("agent"):
+        victim.reboot()
+        copy.boot()
+        health = f"/api/v1/nodes/{victim.name}/proxy/healthz"
+        wait_for("the copy to connect", lambda: shop.api("GET", health)[0] == 200, interval=1)
+    wait_for("the refusal of the original", (victim.root / DATA / "agent/duplicate").exists, interval=1)
+    # A server forgets a single refusal after 20 seconds.
+    time.sleep(25)
+
+    def prefer_original() -> None:
+        copy.turn_off()
+        victim.shell("mv agent/duplicate /root; sync -f .")
+        shop.is_database_paused = False
+
+    return description, {"two machines that run as the node.*turn off the copy.*agent/duplicate": prefer_original}
 
 
 def old_server_disk(shop: Shop, victim: Machine, random: Random) -> Outcome:
@@ -207,5 +236,5 @@ def clock_behind(shop: Shop, *_: object) -> Outcome:
 # Each accident, and how often it occurs in a round. The clocks need --only, because only a debug build can shift them.
 ACCIDENTS = {
     power_cut: 20, damaged_file: 30, read_only_disk: 2, new_address: 2, new_name: 1, clone: 2, old_server_disk: 2,
-    full_disk: 1, clock_ahead: 0, clock_behind: 0,
+    clone_first: 1, full_disk: 1, clock_ahead: 0, clock_behind: 0,
 }

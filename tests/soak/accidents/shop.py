@@ -88,6 +88,7 @@ class Shop:
         # The rows that the database has acknowledged, and those of them that a later response has lacked.
         self.rows: set[str] = set()
         self.lost_rows: set[str] = set()
+        self.is_database_paused = False
         # Earlier contents of the machines' files.
         self.old_files: dict[Path, bytes] = {}
         self.closed = threading.Event()
@@ -174,6 +175,8 @@ class Shop:
         self.write("PATCH", f"{APPS}/deployments/site", {"spec": spec})
 
     def write_row(self, machine: Machine) -> bool:
+        if self.is_database_paused:
+            return False
         row, earlier_rows = str(next(self.row_numbers)), set(self.rows)
         connection = http.client.HTTPConnection(machine.address, DATABASE_PORT, timeout=2)
         status, text = request(connection, "GET", f"/cgi-bin/rows?{row}")

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The time that the first machine has to answer. An agent waits 5 seconds for its feed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time for which a refused reverse stream is reported. An agent retries every 5 seconds.
+/// The time for which a refusal is reported. An agent calls again within about 5 seconds.
 const REPORT_PERIOD: Duration = Duration::from_secs(20);
 
 /// The machine from which an agent calls.
@@ -37,24 +37,32 @@ impl NodeStream {
 }
 
 impl Nodes {
-    /// Refuses an agent that is starting, if another machine runs its node. The agent then stops for good.
+    /// Refuses an agent that is starting, if another machine runs its node. The agent then runs no pods. This is
+    /// reported too, because the refused machine may be the original.
     pub(crate) async fn admit_agent(&self, node: &str, machine: &Machine) -> Result<(), tonic::Status> {
         let Some(other) = self.find_other_machine(node, machine).await else { return Ok(()) };
-        tracing::warn!(node, address = machine.address, "refused a second machine that has this node's certificate");
-        let cause = format!("has refused the machine {}, which is a copy of the node {node}", machine.address);
-        kybern_supervise::record_incident("API server", &cause);
+        if self.report_duplicate(node, format!("{} and {}, which was refused", other.address, machine.address)) {
+            tracing::warn!(node, address = machine.address, "refused a second machine with this node's certificate");
+            let cause = format!("has refused {}, because {} ran as the node {node}", machine.address, other.address);
+            kybern_supervise::record_incident("API server", &cause);
+        }
         Err(refusal(node, &other))
     }
 
     /// Refuses a reverse stream if another machine runs the node. Both agents then run pods, which is reported.
     pub(crate) async fn admit_stream(&self, node: &str, machine: &Machine) -> Result<(), tonic::Status> {
         let Some(other) = self.find_other_machine(node, machine).await else { return Ok(()) };
-        let addresses = format!("{} and {}", other.address, machine.address);
-        self.duplicates.lock().insert(node.to_owned(), (addresses, Instant::now()));
+        self.report_duplicate(node, format!("{} and {}", other.address, machine.address));
         Err(refusal(node, &other))
     }
 
-    /// Returns the nodes that two machines are running, each with the machines' addresses.
+    /// Returns false if the node is being reported already.
+    fn report_duplicate(&self, node: &str, addresses: String) -> bool {
+        let previous = self.duplicates.lock().insert(node.to_owned(), (addresses, Instant::now()));
+        previous.is_none_or(|(_, time)| time.elapsed() >= REPORT_PERIOD)
+    }
+
+    /// Returns the nodes that two machines claim, each with the machines' addresses.
     pub fn duplicates(&self) -> Vec<(String, String)> {
         let mut duplicates = self.duplicates.lock();
         duplicates.retain(|_, (_, time)| time.elapsed() < REPORT_PERIOD);

@@ -104,7 +104,7 @@ async fn a_machine_is_refused_only_while_another_one_answers_for_its_node() {
     tokio::spawn(echo_node(node_stream, queue));
     nodes.admit_agent("n1", &first).await.expect("the same machine");
     assert_eq!(nodes.admit_agent("n1", &second).await.expect_err("a copy").code(), tonic::Code::AlreadyExists);
-    assert!(nodes.duplicates().is_empty());
+    assert_eq!(nodes.duplicates(), [("n1".to_owned(), "a and b, which was refused".to_owned())]);
     nodes.admit_stream("n1", &second).await.expect_err("a running copy");
     assert_eq!(nodes.duplicates(), [("n1".to_owned(), "a and b".to_owned())]);
     tokio::time::sleep(Duration::from_secs(60)).await;

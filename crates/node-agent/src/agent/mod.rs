@@ -140,7 +140,12 @@ impl Agent {
     /// be restarted panics.
     pub async fn run(mut self, cancel: CancellationToken) -> Result<()> {
         self.config.name = CertificateStore::new(&self.config.paths().pki()).node_name(&self.config.name);
-        duplicate::check_not_refused(&self.config.paths(), &self.config.name)?;
+        if let Err(refusal) = duplicate::check_not_refused(&self.config.paths(), &self.config.name) {
+            if let Some(Err(error)) = cancel.run_until_cancelled(self.report_refusal()).await {
+                tracing::warn!(%error, "cannot tell the servers that this machine still runs");
+            }
+            return Err(refusal);
+        }
         self.prepare_machine()?;
         let policies = self.resource_policies()?;
         let registries = Registries::load(&self.config.registries_file)?;
@@ -213,6 +218,14 @@ impl Agent {
             tasks.cancel.cancel();
         }
         tasks.wait().await.and(outcome)
+    }
+
+    async fn report_refusal(&self) -> Result<()> {
+        let paths = self.config.paths();
+        let node_tls = self.new_node_tls(CertificateStore::new(&paths.pki()).load()?.as_ref())?;
+        let api = self.new_api_connection(move || node_tls.client_config(), None)?;
+        duplicate::call_server(&paths, &api).await;
+        Ok(())
     }
 
     /// Stops the agent if another machine runs as this node, or if the cluster returns to an older state.

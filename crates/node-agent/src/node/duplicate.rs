@@ -3,11 +3,17 @@
 //! A server refuses an agent only while another machine's agent answers for the node. The refusal is stored: the copy's
 //! volumes are outdated from then on, so it must not take over when the other machine reboots.
 
+use crate::api_connection::ApiConnection;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use kybern_node_support::private_file;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The time in which a refused agent tries to reach a server. It allows for one that does not respond.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns an ID that all agents with this data directory share until the next boot. Machine IDs and host names are of
 /// no use here: copies may share them, and one machine may change them.
@@ -35,6 +41,18 @@ pub(crate) fn check_not_refused(paths: &Paths, node: &str) -> Result<()> {
     match std::fs::read_to_string(refusal_file(paths)).unwrap_or_default().split_once('\n') {
         Some((name, message)) if name == node => Err(refusal(paths, message)),
         _ => Ok(()),
+    }
+}
+
+/// Connects once, and requests nothing. While the other machine runs the node, the server refuses this one again, and
+/// `kybern status` fails: only the owner knows which of them is the original.
+pub(crate) async fn call_server(paths: &Paths, api: &ApiConnection) {
+    let Some(id) = machine_id(paths) else { return };
+    api.set_machine(&id);
+    tokio::select! {
+        () = api.run(CancellationToken::new()) => {}
+        () = api.wait_until_connected() => {}
+        () = tokio::time::sleep(CALL_TIMEOUT) => {}
     }
 }
 
