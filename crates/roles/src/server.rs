@@ -319,14 +319,17 @@ impl Server {
         Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
     }
 
-    /// Makes the store compress its log as soon as the feature level rules out a rollback.
-    fn compress_log_once_allowed(&self, stop: &CancellationToken) -> JoinHandle<()> {
+    /// Makes the store use new formats and messages as soon as the feature level rules out a rollback.
+    fn enable_store_features(&self, stop: &CancellationToken) -> JoinHandle<()> {
         let (api, store) = (self.transport.clone(), self.store.clone());
         supervise::spawn("log-compression", stop, move |stop| {
             let (api, store) = (api.clone(), store.clone());
             async move {
-                if stop.run_until_cancelled(level::wait_for(api, level::COMPRESSED_LOG)).await.is_some() {
+                if stop.run_until_cancelled(level::wait_for(api.clone(), level::COMPRESSED_LOG)).await.is_some() {
                     store.enable_log_compression();
+                }
+                if stop.run_until_cancelled(level::wait_for(api, level::STALL_REPORTS)).await.is_some() {
+                    store.enable_stall_reports();
                 }
             }
         })
@@ -389,7 +392,7 @@ impl Server {
         let recovery_key_task = supervise::spawn("recovery-key", &stop, move |stop| {
             super::recovery_key::run(api.clone(), source.clone(), key_file.clone(), stop)
         });
-        let compression_task = self.compress_log_once_allowed(&stop);
+        let compression_task = self.enable_store_features(&stop);
         let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {

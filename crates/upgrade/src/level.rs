@@ -20,6 +20,8 @@ pub const HASHED_SERVER_TOKENS: u32 = 2;
 pub const COMPRESSED_LOG: u32 = 3;
 /// The level from which each cluster has its own lists of backups, and restored volumes continue their repositories.
 pub const BACKUP_HISTORIES: u32 = feature_level::BACKUP_HISTORIES;
+/// The level from which servers report stalled disks to each other.
+pub const STALL_REPORTS: u32 = 4;
 /// The highest level that this version supports.
 pub const MAX_SUPPORTED_LEVEL: u32 = BACKUP_HISTORIES;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

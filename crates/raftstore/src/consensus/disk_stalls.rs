@@ -9,6 +9,7 @@ use kybern_wire::raft as wire;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -17,18 +18,26 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A stall has ended if it has not been reported for this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
-/// The last report of each other member, with the time of its arrival.
 #[derive(Default)]
-pub(crate) struct DiskStalls(Mutex<BTreeMap<MemberId, (Duration, Instant)>>);
+pub(crate) struct DiskStalls {
+    /// The last report of each other member, with the time of its arrival.
+    reports: Mutex<BTreeMap<MemberId, (Duration, Instant)>>,
+    /// True once all members understand reports.
+    is_reporting: AtomicBool,
+}
 
 impl DiskStalls {
+    pub(crate) fn enable_reports(&self) {
+        self.is_reporting.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn record(&self, member: MemberId, stall: Duration) {
-        self.0.lock().insert(member, (stall, Instant::now()));
+        self.reports.lock().insert(member, (stall, Instant::now()));
     }
 
     /// Returns for how long so many disks have stalled that the other voters are no majority.
     fn of_quorum(&self, voters: &[MemberId]) -> Duration {
-        let reports = self.0.lock();
+        let reports = self.reports.lock();
         let current = |id: &MemberId| reports.get(id).copied().filter(|(_, time)| time.elapsed() < REPORT_LIFETIME);
         let mut stalls: Vec<_> =
             voters.iter().map(|id| current(id).map_or(Duration::ZERO, |(stall, _)| stall)).collect();
@@ -50,7 +59,7 @@ pub(crate) fn current(context: &MemberContext) -> Duration {
 pub(crate) async fn report(context: Arc<MemberContext>) {
     loop {
         let (stall, next_round) = (own_stall(&context), Instant::now() + REPORT_INTERVAL);
-        if stall >= REPORT_INTERVAL {
+        if stall >= REPORT_INTERVAL && context.disk_stalls.is_reporting.load(Ordering::Relaxed) {
             let others = context.voters().into_iter().filter(|id| *id != context.id);
             let reports: Vec<_> = others.map(|id| send(&context, id, stall)).collect();
             tokio::time::timeout_at(next_round, join_all(reports)).await.ok();

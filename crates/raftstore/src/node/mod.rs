@@ -345,6 +345,11 @@ impl RaftStore {
         disk_stalls::current(&self.context)
     }
 
+    /// Tells the other members from now on when this member's disk stalls. All of them must support that.
+    pub fn enable_stall_reports(&self) {
+        self.context.disk_stalls.enable_reports();
+    }
+
     /// Returns the last contact with the other half of a cluster that a recovery or a restore has split, while it lasts.
     pub fn foreign_contact(&self) -> Option<ForeignContact> {
         self.context.peers.foreign_contact()
