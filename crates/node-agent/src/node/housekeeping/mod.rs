@@ -1,0 +1,299 @@
+//! Periodic maintenance of the node: eviction under node pressure, image garbage collection and log rotation.
+
+mod eviction;
+mod reclaim;
+
+use crate::cgroup::{self, Cgroups, Limits, QosClass};
+use crate::config::Paths;
+use crate::error::Result;
+use crate::node::allocatable::NodeAllocatable;
+use crate::node::capacity::{FsStats, PidStats};
+use crate::node::pressure::{self, Pressure, PressureHistory, Shortage, Signal, SignalObservation, Thresholds};
+use crate::node::stats::{MemInfo, StatsProvider};
+use crate::pods::{Command, log_collection, log_rotation, resources};
+use crate::runtime::leaked_shims::ShimCleanup;
+use crate::runtime::{Runtime, containerd};
+use k8s_openapi::api::core::v1::Pod;
+use kybern_api::environment::Clock;
+use kybern_client::informer::Informer;
+use kybern_node_images::gc::ImageUsageTimes;
+use kybern_node_images::pull_records::PullRecords;
+use kybern_node_settings::kubelet::KubeletSettings;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+/// The housekeeping interval, as in the kubelet. Polling is needed because the kernel sends no notification when a disk
+/// fills up.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of housekeeping runs per search for leaked shims, which has to read all of `/proc`.
+const RUNS_PER_SHIM_CHECK: u64 = 3;
+
+/// Runs the node's periodic maintenance.
+#[derive(Clone)]
+pub struct Housekeeper {
+    /// The paths of the node's files.
+    pub paths: Paths,
+    /// The container runtime.
+    pub runtime: Arc<dyn Runtime>,
+    /// True if the runtime is the containerd that the agent manages, rather than an external one.
+    pub manages_runtime: bool,
+    /// The node's cgroups.
+    pub cgroups: Cgroups,
+    /// The resources that all pods together may use.
+    pub allocatable: NodeAllocatable,
+    /// The node's resource usage.
+    pub stats: Arc<StatsProvider>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// The informer for the node's pods.
+    pub pods: Arc<Informer>,
+    /// Sends commands to the pod workers.
+    pub commands: mpsc::Sender<Command>,
+    /// The eviction thresholds.
+    pub thresholds: Thresholds,
+    /// Image garbage collection starts when disk usage exceeds the first percentage, and frees space until usage drops
+    /// to the second.
+    pub image_gc_thresholds: (u8, u8),
+    /// The limits on logs and on the age of images.
+    pub settings: KubeletSettings,
+    /// Records which credentials were used to pull each image on the node.
+    pub pull_records: Arc<PullRecords>,
+    /// The node's timeline, whose files are removed before a pod is evicted.
+    pub recorder: kybern_timeline::Recorder,
+    /// Publishes the node's current pressure conditions.
+    pub pressures: watch::Sender<Vec<Pressure>>,
+}
+
+/// The state that is kept from one run to the next.
+#[derive(Default)]
+struct HousekeepingState {
+    pressure_history: PressureHistory,
+    usage_times: ImageUsageTimes,
+    shim_cleanup: ShimCleanup,
+    /// The limits that were last set on the cgroups above the pods' own, by cgroup.
+    cgroup_limits: BTreeMap<String, Limits>,
+    run_count: u64,
+}
+
+impl Housekeeper {
+    /// Runs periodically until cancelled.
+    pub async fn run(self, cancel: CancellationToken) {
+        let mut state = HousekeepingState::default();
+        let mut ticks = tokio::time::interval(HOUSEKEEPING_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+            self.run_once(&mut state).await;
+        }
+    }
+
+    /// Runs each maintenance step once. A step that fails does not stop the others, because failures are most likely
+    /// when the node is low on resources and needs them most.
+    async fn run_once(&self, state: &mut HousekeepingState) {
+        let now = self.clock.now();
+        containerd::truncate_log(&self.paths);
+        let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
+        log_failure(
+            "rotate container logs",
+            log_rotation::rotate_logs(&*self.runtime, &self.paths, self.settings.log_limits, &timestamp).await,
+        );
+        log_failure("link container logs", log_collection::update_links(&*self.runtime, &self.paths).await);
+        self.set_cgroup_limits(state).await;
+        let under_pressure = false;
+        log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
+        let mut shortages = self.find_shortages();
+        if lacks_disk(&shortages) {
+            log_failure("remove the containers of ended pods", self.remove_ended_pods().await);
+            let under_pressure = true;
+            log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
+            shortages = self.find_shortages();
+        }
+        while lacks_disk(&shortages) && self.erase_deleted_volumes().await {
+            shortages = self.find_shortages();
+        }
+        if lacks_disk(&shortages) {
+            self.recorder.release_disk().await;
+            shortages = self.find_shortages();
+        }
+        state.pressure_history.record(&shortages, now);
+        let active_pressures = state.pressure_history.active_pressures(now);
+        // The first result is always published, because the node's status may be waiting for it.
+        let is_first = state.run_count == 0;
+        self.pressures
+            .send_if_modified(|p| std::mem::replace(p, active_pressures.clone()) != active_pressures || is_first);
+        log_failure("enforce ephemeral storage limits", self.enforce_disk_limits().await);
+        if let Some(shortage) = shortages.first() {
+            log_failure("evict a pod", self.evict_pod(shortage).await);
+        }
+        state.run_count += 1;
+        if self.manages_runtime && state.run_count.is_multiple_of(RUNS_PER_SHIM_CHECK) {
+            log_failure("remove leaked shims", state.shim_cleanup.remove_stale(&*self.runtime, &self.paths).await);
+        }
+    }
+
+    /// Enforces the node's reservations, and sets the CPU shares of the QoS classes.
+    async fn set_cgroup_limits(&self, state: &mut HousekeepingState) {
+        let mut desired = self.allocatable.cgroup_limits(&self.cgroups);
+        desired.extend(self.qos_shares());
+        for (cgroup, limits) in desired {
+            // systemd only needs to know of changes.
+            let result = if state.cgroup_limits.get(&cgroup) == Some(&limits) {
+                self.cgroups.ensure(&cgroup, &limits)
+            } else {
+                self.cgroups.apply(&cgroup, &limits).await
+            };
+            log_failure("set the limits of the node's cgroups", result);
+            state.cgroup_limits.insert(cgroup, limits);
+        }
+    }
+
+    /// Returns the QoS cgroups with their CPU shares. Pods with CPU requests take precedence over those without.
+    fn qos_shares(&self) -> [(String, Limits); 2] {
+        let pods = self.active_pods();
+        let burstable = pods.iter().filter(|p| resources::qos_class(p) == QosClass::Burstable);
+        let burstable_millicores: i64 = burstable.map(|p| resources::pod_requests(p).0).sum();
+        [(QosClass::Burstable, burstable_millicores), (QosClass::BestEffort, 0)].map(|(qos, millicores)| {
+            let limits = Limits { shares: Some(cgroup::cpu_shares(millicores)), ..Limits::default() };
+            (self.cgroups.qos_cgroup(qos), limits)
+        })
+    }
+
+    /// Returns the shortages in the cgroup of all pods, followed by those of the whole machine.
+    fn find_shortages(&self) -> Vec<Shortage> {
+        let pod_memory = self.allocatable.observe_memory(&self.cgroups).map(|memory| (Signal::Memory, memory));
+        let observations = [BTreeMap::from_iter(pod_memory), observe_signals(self.paths.data_dir())];
+        observations.iter().flat_map(|signals| pressure::thresholds_met(signals, &self.thresholds)).collect()
+    }
+
+    fn active_pods(&self) -> Vec<Pod> {
+        let items = self.pods.list();
+        let pods = items.iter().filter_map(|i| i.object.deserialize::<Pod>().ok());
+        pods.filter(|pod| !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()).collect()
+    }
+}
+
+fn lacks_disk(shortages: &[Shortage]) -> bool {
+    shortages.iter().any(|s| s.signal.pressure() == Pressure::Disk)
+}
+
+fn log_failure(action: &str, result: Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot {action}");
+    }
+}
+
+fn has_ended(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Measures the eviction signals.
+fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
+    let mut observations = BTreeMap::new();
+    let memory = MemInfo::read();
+    observations.insert(Signal::Memory, SignalObservation { available: memory.available, capacity: memory.total });
+    if let Ok(disk) = FsStats::read(data_dir) {
+        let space = SignalObservation { available: disk.free, capacity: disk.size };
+        observations.extend([(Signal::NodeFs, space), (Signal::ImageFs, space)]);
+        // File systems that allocate inodes dynamically report an inode count of 0.
+        if disk.inodes > 0 {
+            let inodes = SignalObservation { available: disk.free_inodes, capacity: disk.inodes };
+            observations.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
+        }
+    }
+    if let Some(pids) = PidStats::read() {
+        observations
+            .insert(Signal::Pids, SignalObservation { available: pids.limit - pids.used, capacity: pids.limit });
+    }
+    observations
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::capacity::Capacity;
+    use kybern_api::environment::FixedClock;
+    use kybern_client::memory::MemoryApi;
+    use kybern_client::transport::{Resource, Selection};
+    use kybern_node_images::pull_records::VerificationPolicy;
+    use kybern_node_runtime::fake::FakeRuntime;
+
+    #[test]
+    fn eviction_signals_are_read_from_the_machine() {
+        let observations = observe_signals(Path::new("/"));
+        assert!(observations[&Signal::Memory].available > 0 && observations[&Signal::Pids].capacity > 0);
+        assert!(observations[&Signal::NodeFs].capacity > 0);
+    }
+
+    /// Returns a housekeeper whose runtime is down.
+    fn housekeeper(dir: &tempfile::TempDir, threshold: &str) -> Housekeeper {
+        let runtime = Arc::new(FakeRuntime::default());
+        runtime.state.lock().is_unavailable = true;
+        let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));
+        let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
+        Housekeeper {
+            paths: Paths::new(dir.path(), dir.path()),
+            runtime: runtime.clone(),
+            manages_runtime: false,
+            cgroups: Cgroups::new("/kybern-test/none").without_hierarchies(),
+            allocatable: NodeAllocatable::default(),
+            stats: Arc::new(StatsProvider::new(
+                "n1",
+                runtime,
+                clock.clone(),
+                Paths::new(dir.path(), dir.path()),
+                "/none",
+            )),
+            clock,
+            pods: Informer::start(api, pods, Selection::default(), None, CancellationToken::new()),
+            commands: mpsc::channel(1).0,
+            thresholds: Thresholds::parse(&[threshold.into()]).unwrap(),
+            image_gc_thresholds: (85, 80),
+            settings: KubeletSettings::default(),
+            pull_records: Arc::new(PullRecords::new(&dir.path().join("pulls"), VerificationPolicy::default())),
+            recorder: kybern_timeline::Recorder::default(),
+            pressures: watch::Sender::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn pressure_is_detected_even_if_other_steps_fail() {
+        let dir = tempfile::tempdir().unwrap();
+        let housekeeper = housekeeper(&dir, "memory.available<1Pi");
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_disk_pressure_erases_deleted_volumes() {
+        for (threshold, is_kept) in [("memory.available<1Pi", true), ("nodefs.available<1Pi", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let [deleted, live] = ["storage/.trash/a_deleted_0", "storage/b"].map(|path| dir.path().join(path));
+            [&deleted, &live].into_iter().try_for_each(std::fs::create_dir_all).unwrap();
+            housekeeper(&dir, threshold).run_once(&mut HousekeepingState::default()).await;
+            assert_eq!((deleted.exists(), live.exists()), (is_kept, true), "{threshold}");
+        }
+    }
+
+    #[tokio::test]
+    async fn pods_that_fill_their_cgroup_cause_memory_pressure() {
+        let (dir, mount) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory").unwrap();
+        let mut housekeeper = housekeeper(&dir, "memory.available<1Ki");
+        let capacity = Capacity { memory: 2 << 20, ..Capacity::default() };
+        let reserved = BTreeMap::from([("memory".to_owned(), "1Mi".parse().unwrap())]);
+        housekeeper.allocatable = NodeAllocatable::new(&capacity, &reserved);
+        housekeeper.cgroups = Cgroups::with_mount(mount.path(), "n1");
+        let pressures = housekeeper.pressures.subscribe();
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert!(pressures.has_changed().unwrap(), "the first result is published");
+        assert_eq!(housekeeper.cgroups.memory_limit("/n1/kubepods"), Some(1 << 20));
+        assert!(housekeeper.pressures.borrow().is_empty());
+        std::fs::write(mount.path().join("n1/kubepods/memory.current"), "1048000").unwrap();
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
+    }
+}
