@@ -2,6 +2,8 @@
 
 mod address_change;
 pub mod agent;
+mod api_server;
+mod audit;
 mod bootstrap;
 mod built_in_crds;
 pub mod certificates;
@@ -25,6 +27,7 @@ mod overview;
 mod own_routes_test;
 mod process_metrics;
 mod recovery_key;
+mod relay;
 mod reload;
 mod request_metrics;
 mod resources;

@@ -2,8 +2,8 @@
 //! need a restart.
 
 use super::certificates::CertificateManager;
+use super::certificates::config::certificate_config;
 use super::reload::Reloader;
-use super::server::certificate_config;
 use super::snapshots::{SnapshotScheduler, SnapshotSource};
 use anyhow::Result;
 use kybern_api::zpages::SharedFlags;

@@ -1,6 +1,8 @@
 //! A server: a member of the store with an API server and, on the leader, the controllers and the scheduler.
 
-use super::certificates::{self, CertificateManager, KeyReceiver};
+use super::api_server::{Observability, api_server};
+use super::audit::AuditOutputs;
+use super::certificates::CertificateManager;
 use super::etcd::{self, EtcdServer};
 use super::join::JoinHandler;
 use super::key_encryption::{self, KeyEncryptor};
@@ -9,53 +11,42 @@ use super::live_settings::{LiveSettings, SettingsUpdater, run_snapshots};
 use super::members::{self, ServersHandler};
 use super::monitor::Monitor;
 use super::overview::{self, OverviewHandler};
-use super::resources::{MachineProbe, Memory};
+use super::relay::{grpc_peers, receive_keys_and_reconnect};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
 use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
 use super::volumes::VolumeHandler;
-use super::{bootstrap, external, process_metrics, startup, supervise, vip, witness};
+use super::{process_metrics, startup, supervise, vip, witness};
 use anyhow::{Context, Result, anyhow};
-use kybern_api::certificates::SERVERS_GROUP;
-use kybern_api::environment::{SystemClock, SystemIdGenerator};
+use kybern_api::environment::SystemIdGenerator;
 use kybern_api::net::IpFamily;
-use kybern_api::zpages::SharedFlags;
-use kybern_apiserver::audit::{Audit, FanoutSink, Log, Policy, Sink, Webhook};
 use kybern_apiserver::nodes::peers::GrpcPeers;
-use kybern_apiserver::{ApiServer, Dependencies, HealthStatus, PathHandler};
+use kybern_apiserver::{ApiServer, PathHandler};
 use kybern_authn::join::{JoinToken, Role, SERVER_BUNDLE_PATH};
-use kybern_authn::pki::{ClusterKeys, San};
+use kybern_authn::pki::ClusterKeys;
 use kybern_authn::tls;
-use kybern_authn::{Authentication, TokenConfig};
-use kybern_client::http::Connector;
 use kybern_client::transport::Transport;
 use kybern_client::write::Writer;
 use kybern_config::cli::ServerArgs;
 use kybern_config::{Component, ServerConfig};
-use kybern_control_plane::api_dependencies;
 use kybern_kube_state::KubeStateListener;
 use kybern_manifests::{Helm, ManifestController};
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::Store;
-use kybern_rbac::MASTERS_GROUP;
 use kybern_reconcile::events::EventRecorder;
-use kybern_support::defaults::CLUSTER_DOMAIN;
 use kybern_support::telemetry;
 use kybern_timeline::Recorder;
 use kybern_upgrade::{HostUpgrader, level};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Endpoint;
 
-/// Timeout for connections to other servers.
-const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for shutting down each runtime. A blocking thread may hang on an unresponsive file server.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -452,152 +443,11 @@ impl Server {
     }
 }
 
-/// Installs each new set of keys, and reconnects to the other servers whenever this server's certificates change.
-async fn receive_keys_and_reconnect(
-    cert_manager: Arc<CertificateManager>,
-    api: ApiServer,
-    peers: Arc<GrpcPeers>,
-    stop: CancellationToken,
-) {
-    let mut generation = cert_manager.watch_generation();
-    let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.loopback_transport()) };
-    // Reconnect after each renewal, because a certificate is only presented during the handshake.
-    let reconnect = async {
-        while generation.changed().await.is_ok() {
-            peers.reconnect();
-        }
-    };
-    tokio::join!(receiver.run(stop.clone()), stop.run_until_cancelled(reconnect));
-}
-
 /// Binds a port. `flag` is the command-line flag that sets the port, which the error message mentions.
 async fn listen(address: IpAddr, port: u16, flag: &str) -> Result<TcpListener> {
     let result = TcpListener::bind((address, port)).await;
     let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
     result.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
-}
-
-/// Opens the audit log.
-fn audit_log(config: &ServerConfig, clock: SystemClock, metrics: &mut Registry) -> Result<Option<(Policy, Arc<Log>)>> {
-    let Some((policy, settings)) = &config.audit else { return Ok(None) };
-    let log = Log::open(settings.clone(), Arc::new(clock), metrics)
-        .with_context(|| format!("cannot open the audit log {}", settings.path.display()))?;
-    Ok(Some((policy.clone(), Arc::new(log))))
-}
-
-/// The audit log and the audit webhook.
-struct AuditOutputs {
-    /// None if auditing is disabled.
-    log: Option<(Policy, Arc<Log>)>,
-    webhook: Option<Arc<Webhook>>,
-}
-
-impl AuditOutputs {
-    fn open(config: &ServerConfig, clock: SystemClock, metrics: &mut Registry) -> Result<Self> {
-        let log = audit_log(config, clock, metrics)?;
-        Ok(Self { log, webhook: external::audit_webhook(&config.external, metrics)? })
-    }
-
-    /// Returns the audit policy and the sink that receives the audit events.
-    fn to_audit(&self) -> Option<Audit> {
-        let (policy, log) = self.log.clone()?;
-        let sink: Arc<dyn Sink> = match self.webhook.clone() {
-            Some(webhook) => Arc::new(FanoutSink(vec![webhook, log])),
-            None => log,
-        };
-        Some(Audit { policy: Arc::new(policy), sink })
-    }
-}
-
-/// Metrics, audit log, health checks and flags.
-struct Observability {
-    metrics: Registry,
-    audit: Option<Audit>,
-    checks: Vec<(&'static str, HealthStatus)>,
-    flags: SharedFlags,
-}
-
-fn api_server(
-    config: &ServerConfig,
-    cert_manager: &Arc<CertificateManager>,
-    store: &Arc<RaftStore>,
-    clock: SystemClock,
-    handlers: Vec<(&str, Arc<dyn PathHandler>)>,
-    observability: Observability,
-) -> Result<ApiServer> {
-    let keys = cert_manager.keys();
-    let token_config = TokenConfig::for_domain(CLUSTER_DOMAIN);
-    let authentication = Authentication::with_external(
-        &keys,
-        &token_config,
-        external::authenticators(&config.external, &token_config)?,
-    )?;
-    cert_manager.set_authenticator(authentication.x509.clone());
-    let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
-    settings.member_id = store.id();
-    let memory = Memory::detect();
-    tracing::info!("sizing caches for {} MiB of memory", memory.limit >> 20);
-    settings.memory_limit = memory.limit;
-    settings.resource_probe = Some(Arc::new(MachineProbe { memory, store: Arc::downgrade(store) }));
-    if !config.disabled_components.contains(&Component::Ingress) {
-        settings.system_objects.push(bootstrap::ingress_account());
-    }
-    settings.front_proxy = Some(cert_manager.front_proxy());
-    settings.console = config.console.clone();
-    settings.follows_feature_level = true;
-    settings.flags = observability.flags;
-    settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, node_ports: config.node_ports };
-    let (admission, ids) = (kybern_admission::Chain::new(&config.admission)?, Arc::new(SystemIdGenerator));
-    let mut defaults = api_dependencies(settings, store.clone(), Arc::new(clock), ids, &authentication, admission);
-    // If the built-in resource metrics API is disabled, users can install another server for it.
-    if !config.disabled_components.contains(&Component::ResourceMetrics) {
-        defaults.kinds.extend(kybern_api::kinds::metrics::defs().into_iter().map(Arc::new));
-    }
-    Ok(ApiServer::new(Dependencies {
-        authorizer: Arc::new(external::authorizer(&config.external, Arc::new(clock))?),
-        encryptor: cert_manager.clone(),
-        path_handlers: handlers.into_iter().map(|(path, handler)| (path.to_owned(), handler)).collect(),
-        audit: observability.audit,
-        health_checks: observability.checks,
-        metrics: observability.metrics,
-        ..defaults
-    }))
-}
-
-/// Returns the connections to the other servers. They are used to relay streams to nodes that are connected to another
-/// server.
-fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64) -> Result<GrpcPeers> {
-    let (identity, trust) = cert_manager.relay_credentials.clone();
-    let tls = Arc::new(tls::client(trust, Some(identity))?);
-    let connect = move |address: &str| {
-        let uri = http::Uri::try_from(format!("http://{address}")).unwrap_or_default();
-        Endpoint::from(uri)
-            .connect_timeout(PEER_CONNECT_TIMEOUT)
-            .connect_with_connector_lazy(Connector::new(tls.clone()))
-    };
-    Ok(GrpcPeers::new(store_id, api.servers(), Arc::new(connect)))
-}
-
-/// Returns the configuration for this server's certificates and the administrator's kubeconfig. The DNS names of the
-/// `kubernetes` Service are added when the serving certificate is issued.
-pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
-    // The `kubernetes` Service has the first address in each Service range.
-    let service_ips = config.service_cidr.addresses_at(1).map(|a| a.to_string());
-    let own_names = [config.name.clone(), config.address.to_string()];
-    let vip = config.vip.map(|a| a.to_string());
-    let names = own_names.into_iter().chain(service_ips).chain(vip).chain(config.sans.iter().cloned());
-    let api_address = SocketAddr::new(config.vip.unwrap_or(config.address), config.api_port);
-    certificates::CertificateConfig {
-        name: config.name.clone(),
-        address: config.address.to_string(),
-        url: format!("https://{api_address}"),
-        sans: names.map(|n| San::host(&n)).collect(),
-        domain: CLUSTER_DOMAIN,
-        // A witness has no API of its own, so it needs permission to read the cluster's keys from the servers' APIs.
-        groups: if config.is_witness { &[MASTERS_GROUP] } else { &[SERVERS_GROUP] },
-        kubeconfig: (!config.is_witness).then(|| config.kubeconfig.clone()),
-        kubeconfig_mode: config.kubeconfig_mode,
-    }
 }
 
 /// Returns the tokens from the first server's flags.

@@ -7,6 +7,7 @@
 //! certificates. Nodes report their generation in an annotation. The next step starts when all servers and nodes have
 //! completed the current one.
 
+pub(crate) mod config;
 mod controller;
 mod manager;
 mod plan;

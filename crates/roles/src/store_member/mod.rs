@@ -2,8 +2,8 @@
 //! membership.
 
 use super::certificates::CertificateManager;
+use super::certificates::config::certificate_config;
 use super::key_encryption::KeyEncryptor;
-use super::server::certificate_config;
 use super::{etcd, join};
 use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
