@@ -7,11 +7,11 @@ use crate::{Entry, EntryKind, Finding, Query, Report, Sample, warnings};
 use kybern_api::environment::Clock;
 use kybern_node_support::fs_stats::FsStats;
 use kybern_supervise::{Incident, take_incidents, wait_for_incident};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+const DIR_NAME: &str = "timeline";
 const ENTRIES_FILE: &str = "entries.v1.jsonl";
 const MAX_READ_BYTES: u64 = 4 << 20;
 /// The shortest and the longest time between two updates of the file.
@@ -45,6 +46,8 @@ pub struct Recorder(Option<Arc<Records>>);
 struct Records {
     host: Host,
     dir: PathBuf,
+    /// The timeline of a server with the same data directory.
+    server_dir: PathBuf,
     clock: Arc<dyn Clock>,
     marker: Option<File>,
     journal: Mutex<Journal>,
@@ -74,12 +77,14 @@ impl Recorder {
     }
 
     fn open(host: Host, data_dir: &Path, clock: Arc<dyn Clock>) -> Self {
-        let dir = data_dir.join(host.role).join("timeline");
+        let dir = data_dir.join(host.role).join(DIR_NAME);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         let marker = match created.and_then(|()| last_run::open_marker(&dir)) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Self(None),
             result => result.inspect_err(|error| tracing::warn!(%error, "cannot write to {}", dir.display())).ok(),
         };
+        // From now on, a missing file means that an agent has removed it.
+        log_failure(write(&dir.join(ENTRIES_FILE), FileChange::Append(Vec::new())));
         let mut lines = Vec::new();
         _ = File::open(dir.join(ENTRIES_FILE)).and_then(|file| file.take(MAX_READ_BYTES).read_to_end(&mut lines));
         let records = Records {
@@ -88,6 +93,7 @@ impl Recorder {
             paused_until: Mutex::default(),
             next_id: AtomicU64::default(),
             changed: Notify::new(),
+            server_dir: data_dir.join("server").join(DIR_NAME),
             host,
             dir,
             clock,
@@ -110,6 +116,10 @@ impl Recorder {
         let close = self.run_blocking(|records| {
             if let Some(error) = error {
                 records.add_own(EntryKind::Exit, "", &format!("has stopped with an error: {error}"));
+            }
+            // The records of a pause would be lost, and they explain the evictions.
+            if let Some(end) = records.check_pause().as_mut() {
+                *end = Instant::now();
             }
             records.save();
             if let Some(marker) = &records.marker {
@@ -156,7 +166,7 @@ impl Recorder {
             let time = records.clock.now().as_second() / SAMPLE_SECONDS * SAMPLE_SECONDS;
             let disk = FsStats::read(&records.dir).unwrap_or_default();
             let sample = [millicores, memory, u64::try_from(disk.size - disk.free).unwrap_or_default()];
-            let paused_until = records.paused_until.lock();
+            let paused_until = records.check_pause();
             let mut host_samples = records.host_samples.lock();
             host_samples.retain(|old, _| (time - WEEK..=time).contains(old));
             let is_new = host_samples.insert(time, sample).is_none();
@@ -170,15 +180,18 @@ impl Recorder {
     }
 
     /// Removes the files, and pauses writing. The entries and the host's own samples are saved again afterwards.
+    ///
+    /// Also removes the files of a server on the same disk, which may be stopped or stalled, and so cannot be asked.
     pub async fn release_disk(&self) {
         self.run_blocking(|records| {
             let mut paused_until = records.paused_until.lock();
             if paused_until.replace(Instant::now() + PAUSE).is_none() {
                 tracing::warn!("removing the timeline's files, because the disk is short of space");
-                let usage_files = usage::files(&records.dir).into_iter().map(|(_, path)| path);
-                for path in usage_files.chain([records.dir.join(ENTRIES_FILE)]) {
-                    log_failure(std::fs::remove_file(path));
-                }
+                remove_files(&records.dir);
+            }
+            let device = |dir: &Path| dir.metadata().ok().map(|metadata| metadata.dev());
+            if device(&records.server_dir) == device(&records.dir) {
+                remove_files(&records.server_dir);
             }
         })
         .await;
@@ -232,6 +245,18 @@ impl Records {
         }
     }
 
+    /// Locks the end of the pause, and starts a pause if an agent has removed this server's files.
+    fn check_pause(&self) -> MutexGuard<'_, Option<Instant>> {
+        let mut paused_until = self.paused_until.lock();
+        let is_removed = || matches!(self.dir.join(ENTRIES_FILE).try_exists(), Ok(false));
+        if paused_until.is_none() && self.dir == self.server_dir && is_removed() {
+            // Samples that are saved again would otherwise count twice.
+            remove_files(&self.dir);
+            *paused_until = Some(Instant::now() + PAUSE);
+        }
+        paused_until
+    }
+
     fn save(&self) {
         for Incident { component, text, pid } in take_incidents() {
             if pid.is_some_and(last_run::was_killed_for_memory) {
@@ -241,7 +266,7 @@ impl Records {
             }
         }
         self.journal.lock().expire(self.clock.now());
-        let mut paused_until = self.paused_until.lock();
+        let mut paused_until = self.check_pause();
         if paused_until.take_if(|end| *end <= Instant::now()).is_some() {
             self.journal.lock().needs_rewrite = true;
             let mut samples = self.host_samples.lock().clone().into_iter();
@@ -276,6 +301,13 @@ impl Records {
             |entry: &Entry| if query.logs { entry.clone() } else { Entry { log: String::new(), ..entry.clone() } };
         let warnings = if query.warnings { warnings::find_crashes(&self.host, entries(), now) } else { Vec::new() };
         Report { entries: entries().filter(is_recent).map(copy).collect(), warnings, usage, ..Report::default() }
+    }
+}
+
+/// Removes the entries and the usage. The small files that prevent false or repeated messages stay.
+fn remove_files(dir: &Path) {
+    for path in usage::files(dir).into_iter().map(|(_, path)| path).chain([dir.join(ENTRIES_FILE)]) {
+        log_failure(std::fs::remove_file(path));
     }
 }
 
@@ -325,11 +357,21 @@ mod tests {
 
         let recorder = open(dir.path());
         recorder.add_usage(1, 2, Vec::new()).await;
-        recorder.release_disk().await;
+        let node = Host { role: "agent", subject: "node a".into() };
+        let agent = Recorder::open(node, dir.path(), Arc::new(SystemClock::default()));
+        agent.add_usage(1, 2, Vec::new()).await;
+        let count = |role: &str| std::fs::read_dir(dir.path().join(role).join(DIR_NAME)).unwrap().count();
+        let save_and_count = || {
+            [&recorder, &agent].into_iter().for_each(|host| host.0.as_ref().unwrap().save());
+            ["server", "agent"].map(count)
+        };
+        agent.release_disk().await;
+        assert_eq!(["server", "agent"].map(count), [1, 1], "only the markers stay");
         kybern_supervise::record_panic("scheduler", &"a secret");
-        recorder.close(None).await;
-        assert_eq!(std::fs::read_dir(dir.path().join("server/timeline")).unwrap().count(), 1);
+        assert_eq!(save_and_count(), [1, 1]);
         tokio::time::advance(PAUSE).await;
+        assert_eq!(save_and_count(), [3, 3]);
+        agent.release_disk().await;
         recorder.close(None).await;
         drop(recorder);
 
@@ -337,6 +379,6 @@ mod tests {
         let [kills, panic] = warnings.as_slice() else { panic!("{warnings:?}") };
         assert!(kills.cause.contains("its process was killed or has crashed (2 times") && !kills.is_quiet, "{kills:?}");
         assert!(panic.cause.contains("its task scheduler panicked") && !panic.cause.contains("secret"), "{panic:?}");
-        assert_eq!(usage.len(), 1);
+        assert_eq!(usage.values().map(|[millicores, ..]| *millicores).collect::<Vec<_>>(), [1]);
     }
 }
