@@ -35,6 +35,7 @@ pub mod server;
 mod signer;
 pub mod snapshots;
 mod startup;
+mod store_features;
 mod store_member;
 mod supervise;
 #[cfg(test)]

@@ -310,22 +310,6 @@ impl Server {
         Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
     }
 
-    /// Makes the store use new formats and messages as soon as the feature level rules out a rollback.
-    fn enable_store_features(&self, stop: &CancellationToken) -> JoinHandle<()> {
-        let (api, store) = (self.transport.clone(), self.store.clone());
-        supervise::spawn("log-compression", stop, move |stop| {
-            let (api, store) = (api.clone(), store.clone());
-            async move {
-                if stop.run_until_cancelled(level::wait_for(api.clone(), level::COMPRESSED_LOG)).await.is_some() {
-                    store.enable_log_compression();
-                }
-                if stop.run_until_cancelled(level::wait_for(api, level::STALL_REPORTS)).await.is_some() {
-                    store.enable_stall_reports();
-                }
-            }
-        })
-    }
-
     /// Returns the controller that applies the files in this server's manifests directory.
     fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
         let api = self.transport.clone();
@@ -383,7 +367,10 @@ impl Server {
         let recovery_key_task = supervise::spawn("recovery-key", &stop, move |stop| {
             super::recovery_key::run(api.clone(), source.clone(), key_file.clone(), stop)
         });
-        let compression_task = self.enable_store_features(&stop);
+        let (api, store) = (self.transport.clone(), self.store.clone());
+        let features_task = supervise::spawn("store-features", &stop, move |stop| {
+            super::store_features::enable(api.clone(), store.clone(), stop)
+        });
         let (api, last_snapshot_time) = (self.transport.clone(), self.last_snapshot_time);
         let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
@@ -417,14 +404,7 @@ impl Server {
         stop.cancel();
         for task in started_tasks
             .into_iter()
-            .chain([
-                key_receiver_task,
-                node_role_task,
-                compression_task,
-                recovery_key_task,
-                snapshot_task,
-                startup_task,
-            ])
+            .chain([key_receiver_task, node_role_task, features_task, recovery_key_task, snapshot_task, startup_task])
             .chain(key_encryption_task)
             .chain(audit_webhook_task)
         {

@@ -7,16 +7,16 @@ use super::certificates::{CertificateManager, KeyReceiver};
 use super::live_settings::SettingsUpdater;
 use super::store_member::{API_ADDRESS_KEY, StoreMember, ensure_member};
 use super::upgrade_handler::WitnessMessageHandler;
-use super::{supervise, unit};
+use super::{store_features, supervise, unit};
 use anyhow::{Context, Result};
 use kybern_authn::tls;
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_config::ServerConfig;
 use kybern_raftstore::MemberInfo;
+use kybern_raftstore::node::RaftStore;
 use kybern_upgrade::HostUpgrader;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Runs a witness until `stop` is cancelled.
@@ -39,9 +39,10 @@ pub(super) async fn serve(
     }
     store.set_message_handler(Arc::new(WitnessMessageHandler(upgrader)));
     let reload_task = tokio::spawn(settings_updater.run(cert_manager.clone(), stop.clone()));
-    let members = store.watch_members();
-    let key_receiver_task =
-        supervise::spawn("key-receiver", &stop, move |stop| receive_keys(cert_manager.clone(), members.clone(), stop));
+    let own_store = store.clone();
+    let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
+        follow_servers(cert_manager.clone(), own_store.clone(), stop)
+    });
     let key_encryption_task = key_encryptor
         .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
     tracing::info!(address = %config.address, port = config.peer_port, "the witness is up");
@@ -54,19 +55,20 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Installs the keys that the leader publishes, until `stop` is cancelled.
-async fn receive_keys(
-    manager: Arc<CertificateManager>,
-    mut members: watch::Receiver<Arc<Vec<MemberInfo>>>,
-    stop: CancellationToken,
-) {
+/// Installs the keys that the leader publishes and follows the feature level, until `stop` is cancelled.
+async fn follow_servers(manager: Arc<CertificateManager>, store: Arc<RaftStore>, stop: CancellationToken) {
+    let mut members = store.watch_members();
     loop {
         let server_urls = api_urls(&members.borrow_and_update());
         let cancel = stop.child_token();
         let _guard = cancel.clone().drop_guard();
         let receive = async {
             match connect_to_servers(&manager, server_urls.clone()) {
-                Ok(api) => KeyReceiver { manager: manager.clone(), api: Arc::new(api) }.run(cancel).await,
+                Ok(api) => {
+                    let api = Arc::new(api);
+                    let receiver = KeyReceiver { manager: manager.clone(), api: api.clone() };
+                    tokio::join!(receiver.run(cancel.clone()), store_features::enable(api, store.clone(), cancel));
+                }
                 Err(error) => {
                     tracing::debug!(error = format!("{error:#}"), "no server's API is known yet");
                     cancel.cancelled().await;

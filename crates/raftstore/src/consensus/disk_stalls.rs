@@ -23,12 +23,16 @@ pub(crate) struct DiskStalls {
     /// The last report of each other member, with the time of its arrival.
     reports: Mutex<BTreeMap<MemberId, (Duration, Instant)>>,
     /// True once all members understand reports.
-    is_reporting: AtomicBool,
+    may_report: AtomicBool,
 }
 
 impl DiskStalls {
     pub(crate) fn enable_reports(&self) {
-        self.is_reporting.store(true, Ordering::Relaxed);
+        self.may_report.store(true, Ordering::Relaxed);
+    }
+
+    fn should_report(&self, stall: Duration) -> bool {
+        stall >= REPORT_INTERVAL && self.may_report.load(Ordering::Relaxed)
     }
 
     pub(crate) fn record(&self, member: MemberId, stall: Duration) {
@@ -59,7 +63,7 @@ pub(crate) fn current(context: &MemberContext) -> Duration {
 pub(crate) async fn report(context: Arc<MemberContext>) {
     loop {
         let (stall, next_round) = (own_stall(&context), Instant::now() + REPORT_INTERVAL);
-        if stall >= REPORT_INTERVAL && context.disk_stalls.is_reporting.load(Ordering::Relaxed) {
+        if context.disk_stalls.should_report(stall) {
             let others = context.voters().into_iter().filter(|id| *id != context.id);
             let reports: Vec<_> = others.map(|id| send(&context, id, stall)).collect();
             tokio::time::timeout_at(next_round, join_all(reports)).await.ok();
@@ -78,6 +82,14 @@ async fn send(context: &MemberContext, id: MemberId, stall: Duration) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_stall_is_reported_until_all_members_understand_it() {
+        let stalls = DiskStalls::default();
+        assert!(!stalls.should_report(REPORT_INTERVAL));
+        stalls.enable_reports();
+        assert!(stalls.should_report(REPORT_INTERVAL) && !stalls.should_report(REPORT_INTERVAL / 2));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn stalls_count_while_they_leave_no_majority() {
