@@ -19,7 +19,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 /// A caller receives a result within this time, even if the outcome is unknown.
@@ -27,6 +27,11 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of queued proposals. Further callers wait for a free slot.
 const QUEUE_CAPACITY: usize = 4_096;
+/// Maximum total size of the queued proposals that exceed [`SMALL_PROPOSAL_BYTES`]. The callers' own limits are not
+/// enough, because a proposal stays queued when its caller gives up.
+const QUEUE_BYTES: usize = 16 << 20;
+/// Proposals up to this size, such as lease renewals, are limited only by their number.
+const SMALL_PROPOSAL_BYTES: usize = 4 << 10;
 
 /// Limits on the group of proposals that forms one log entry: their number, and their total size in bytes.
 const MAX_GROUP_PROPOSALS: usize = 1_024;
@@ -36,6 +41,8 @@ const MAX_GROUP_BYTES: usize = 1 << 20;
 pub(crate) struct Proposal {
     queued_at: Instant,
     origin: Origin,
+    /// A large proposal's share of [`QUEUE_BYTES`], which it keeps when it is requeued.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 enum Origin {
@@ -48,17 +55,25 @@ enum Origin {
 
 /// Handle for queueing a member's proposals.
 #[derive(Clone)]
-pub(crate) struct ProposalQueue(mpsc::Sender<Proposal>);
+pub(crate) struct ProposalQueue {
+    sender: mpsc::Sender<Proposal>,
+    free_bytes: Arc<Semaphore>,
+}
 
 /// Creates a proposal queue and the receiver for [`run`].
 pub(crate) fn proposal_queue() -> (ProposalQueue, mpsc::Receiver<Proposal>) {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    (ProposalQueue(sender), receiver)
+    (ProposalQueue { sender, free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES)) }, receiver)
 }
 
 impl ProposalQueue {
-    async fn push(&self, item: Proposal) -> Result<(), Error> {
-        self.0.send(item).await.map_err(|_| Error::Stopped)
+    async fn push(&self, mut item: Proposal) -> Result<(), Error> {
+        let size = item.size().min(QUEUE_BYTES);
+        if size > SMALL_PROPOSAL_BYTES && item.permit.is_none() {
+            let permit = self.free_bytes.clone().acquire_many_owned(u32::try_from(size).unwrap_or(u32::MAX));
+            item.permit = Some(permit.await.map_err(|_| Error::Stopped)?);
+        }
+        self.sender.send(item).await.map_err(|_| Error::Stopped)
     }
 
     /// Queues a caller's proposal. Fails after [`RESULT_TIMEOUT`] if the queue stays full.
@@ -80,7 +95,7 @@ impl ProposalQueue {
     /// definitely not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
         let (reply, receiver) = oneshot::channel();
-        self.push(Proposal { queued_at: Instant::now(), origin: Origin::Forwarded { batch, term, reply } }).await?;
+        self.push(Proposal::new(Origin::Forwarded { batch, term, reply })).await?;
         receiver.await.map_err(|_| Error::UnknownOutcome("the leader changed".into()))
     }
 }
@@ -113,8 +128,9 @@ pub(crate) async fn propose(context: &MemberContext, txn: Txn) -> Result<TxnOutc
     context.metrics.record_proposal();
     let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
-    let queued_at = Instant::now();
-    context.queue.push_with_timeout(Proposal { queued_at, origin: Origin::Local(id, txn) }).await?;
+    let proposal = Proposal::new(Origin::Local(id, txn));
+    let queued_at = proposal.queued_at;
+    context.queue.push_with_timeout(proposal).await?;
     match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
         // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise, the function has already returned for a refused
         // write.
@@ -266,6 +282,10 @@ impl ProposalGroup {
 }
 
 impl Proposal {
+    fn new(origin: Origin) -> Self {
+        Self { queued_at: Instant::now(), origin, permit: None }
+    }
+
     /// Returns the approximate size of the encoded proposal in bytes.
     fn size(&self) -> usize {
         match &self.origin {
@@ -396,7 +416,7 @@ mod tests {
     use crate::consensus::batch::encode;
 
     fn proposal(number: u64) -> Proposal {
-        Proposal { queued_at: Instant::now(), origin: Origin::Local(ProposalId { run: 1, number }, Txn::default()) }
+        Proposal::new(Origin::Local(ProposalId { run: 1, number }, Txn::default()))
     }
 
     #[test]
@@ -404,7 +424,7 @@ mod tests {
         let (id, txn) = (ProposalId { run: 2, number: 7 }, Txn { term: 3, ..Txn::default() });
         let forwarded = || {
             let origin = Origin::Forwarded { batch: encode(id, &txn), term: 3, reply: oneshot::channel().0 };
-            Proposal { queued_at: Instant::now(), origin }
+            Proposal::new(origin)
         };
         let local = |number| (ProposalId { run: 1, number }, Txn::default());
         let decode = |items| Batch(ProposalGroup { items }.batch()).decode().unwrap();
@@ -465,6 +485,21 @@ mod tests {
             };
             assert_eq!(tokio::join!(send, receive).1, expected, "{numbers:?} every {pause:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_proposals_are_limited_by_their_bytes() {
+        let batch = Bytes::from(vec![0; MAX_GROUP_BYTES]);
+        let large = || Proposal::new(Origin::Forwarded { batch: batch.clone(), term: 1, reply: oneshot::channel().0 });
+        let (queue, mut receiver) = proposal_queue();
+        for _ in 0..QUEUE_BYTES / batch.len() {
+            queue.push_with_timeout(large()).await.unwrap();
+        }
+        queue.requeue(ProposalGroup::next(&mut receiver).await.unwrap()).await;
+        assert!(matches!(queue.push_with_timeout(large()).await, Err(Error::NoLeader(_))));
+        queue.push_with_timeout(proposal(0)).await.expect("small proposals do not wait");
+        drop(receiver.recv().await);
+        queue.push_with_timeout(large()).await.expect("there is room again");
     }
 
     #[tokio::test(start_paused = true)]
