@@ -2,7 +2,7 @@
 
 use crate::aggregation::aggregator::Aggregator;
 use crate::aggregation::client::Connector;
-use crate::config::FrontProxy;
+use crate::config::Config;
 use crate::nodes::Nodes;
 use crate::nodes::policy::PolicyStreams;
 use crate::nodes::summaries::SummaryCache;
@@ -35,11 +35,11 @@ pub(crate) struct Connections {
 
 impl Connections {
     /// Creates the initial state, in which no node is connected.
-    pub(crate) fn new(kinds: Arc<Kinds>, front_proxy: Option<FrontProxy>, clock: Arc<dyn Clock>, tasks: Tasks) -> Self {
+    pub(crate) fn new(kinds: Arc<Kinds>, config: &Config, clock: Arc<dyn Clock>, tasks: Tasks) -> Self {
         let nodes = Nodes::new();
         let network = PodNetwork::new(kinds, nodes.clone(), tasks.clone());
         Self {
-            aggregator: Aggregator::new(Connector::new(network.clone(), front_proxy, clock, tasks)),
+            aggregator: Aggregator::new(Connector::new(network.clone(), config, clock, tasks)),
             network,
             nodes,
             policy_streams: PolicyStreams::default(),

@@ -143,8 +143,7 @@ impl ApiServer {
             auditor: Auditor::new(dependencies.audit, clock.clone(), storage.kinds.clone(), dependencies.ids.as_ref()),
             storage: storage.clone(),
         };
-        let connections =
-            Connections::new(storage.kinds.clone(), config.front_proxy.clone(), clock.clone(), tasks.clone());
+        let connections = Connections::new(storage.kinds.clone(), &config, clock.clone(), tasks.clone());
         let webhook_client = WebhookClient::new(connections.network.clone(), clock.clone(), tasks.clone());
         let converter = Arc::new(Converter::new(webhook_client.clone(), dependencies.ids.clone(), &config));
         let api_router = router::api(dependencies.path_handlers);

@@ -2,14 +2,14 @@
 //! endpoint of the server's Service.
 
 use super::headers::set_user;
-use crate::config::{ClientAuthorities, FrontProxy};
+use crate::config::{ClientAuthorities, Config, FrontProxy};
 use crate::pod_network::PodNetwork;
 use crate::response::body::Body;
 use crate::tasks::Tasks;
 use crate::webhook_client::connection_error;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -42,17 +42,26 @@ pub(crate) struct Connector {
     front_proxy: Option<FrontProxy>,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
+    memory_limit: usize,
 }
 
 impl Connector {
-    /// Creates a connector that authenticates with the client certificate in `front_proxy`.
-    pub(crate) fn new(
-        network: PodNetwork,
-        front_proxy: Option<FrontProxy>,
-        clock: Arc<dyn Clock>,
-        tasks: Tasks,
-    ) -> Self {
-        Self { network, front_proxy, clock, tasks }
+    /// Creates a connector that authenticates with the front proxy's client certificate.
+    pub(crate) fn new(network: PodNetwork, config: &Config, clock: Arc<dyn Clock>, tasks: Tasks) -> Self {
+        Self { network, front_proxy: config.front_proxy.clone(), clock, tasks, memory_limit: config.memory_limit }
+    }
+
+    /// Reads a response into memory, where decoding takes several times its size.
+    ///
+    /// # Errors
+    /// If the body is incomplete, or exceeds `max_bytes` or 1/32 of this server's memory.
+    pub(super) async fn read_body(&self, body: Incoming, max_bytes: usize) -> Result<Bytes, String> {
+        let limit = max_bytes.min(self.memory_limit / 32);
+        match Limited::new(body, limit).collect().await {
+            Ok(body) => Ok(body.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => Err(format!("the response exceeds {limit} bytes")),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Returns the CAs that currently sign client certificates.
@@ -164,7 +173,7 @@ impl ExtensionServer {
         set_user(request.headers_mut(), user)?;
         let exchange = async {
             let (parts, body) = self.send(connector, request).await?.into_parts();
-            let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes();
+            let body = connector.read_body(body, MAX_DOCUMENT_BYTES).await?;
             Ok(BufferedResponse { status: parts.status, headers: parts.headers, body })
         };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("context deadline exceeded".into()))

@@ -12,7 +12,6 @@ use crate::response::body::Body;
 use crate::response::{ListPage, VerbOutput};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Limited};
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
 use kybern_client::codec::{parse_object, parse_page};
@@ -139,7 +138,7 @@ impl RemoteClient<'_> {
         set_user(headers, self.user).map_err(unavailable)?;
         let exchange = async {
             let (parts, body) = self.api.server.send(self.connector, request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes();
+            let body = self.connector.read_body(body, MAX_RESPONSE_BYTES).await?;
             Ok::<_, String>((parts.status, body))
         };
         let result = tokio::time::timeout(TIMEOUT, exchange).await;

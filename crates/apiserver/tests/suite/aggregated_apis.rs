@@ -331,17 +331,34 @@ async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     AggregatedResources::clone(&aggregated.expect("in time").expect("a list"))
 }
 
-/// Deletes all `things` in a namespace in the same way as the namespace controller. Returns the method and path of each
-/// request that the extension API server received.
-async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
-    let target = Target {
+fn things_target() -> Target {
+    Target {
         resource: things_resource(),
         namespace: "default".into(),
         name: String::new(),
         subresource: String::new(),
         query: Vec::new(),
         term: 0,
-    };
+    }
+}
+
+#[tokio::test]
+async fn responses_to_controllers_are_limited_by_the_memory() {
+    let builder = Builder::default().configure(|config| config.memory_limit = 32 << 20);
+    let extension = ExtensionServer::start_with(GROUP_VERSION_PATH, builder).await;
+    register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
+    wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await;
+    // The extension API server echoes the object.
+    let object = json!({"metadata": {"name": "a"}, "data": "x".repeat(1 << 20)}).to_string();
+    let result = extension.test_server.admin().write(&things_target(), Write::Create(object.into())).await;
+    let message = result.map(drop).expect_err("too large").message;
+    assert!(message.ends_with("the response exceeds 1048576 bytes"), "{message}");
+}
+
+/// Deletes all `things` in a namespace in the same way as the namespace controller. Returns the method and path of each
+/// request that the extension API server received.
+async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
+    let target = things_target();
     extension.test_server.admin().write(&target, Write::Delete(Bytes::from_static(b"{}"))).await.expect("deleted");
     let received = extension.take_requests();
     for request in &received {
