@@ -4,24 +4,31 @@
 # The cluster has no outside access, so the directory IMAGES must hold the suite's images, as `docker save` archives
 # with names such as agnhost:2.56.tar. FOCUS and SKIP are expressions; by default, the conformance tests run.
 # If GINKGO is the path of that program, tests run in parallel. The reports go to REPORTS, or else to the cache.
+# A second run at the same time needs its own KYBERN_NAME and REGISTRY_PORT.
 set -euo pipefail
 # shellcheck source=tests/lib.sh
 . "$(dirname "$0")/../lib.sh"
 if [ ! -x "${1:-}" ] || [ ! -d "${2:-}" ]; then die "usage: $0 E2E_TEST IMAGES [FOCUS [SKIP]]"; fi
 command -v skopeo >/dev/null || die "skopeo is missing; install the package of that name"
 suite=$(realpath "$1") images=$(realpath "$2") focus=${3:-'\[Conformance\]'} skip=${4:-'^$'}
-reports=$(realpath -m "${REPORTS:-$KYBERN_CACHE/reports/conformance}") registry=localhost:5071
+name=${KYBERN_NAME:-conform} registry=localhost:${REGISTRY_PORT:-5071}
+reports=$(realpath -m "${REPORTS:-$KYBERN_CACHE/reports/$name}")
 mkdir -p "$reports"
 rm -f "$reports/report.json"
 
-start_cluster conform --servers 1 --nodes 2 --registry "${registry#*:}" --node-arg=--kubelet-port=10250
+start_cluster "$name" --servers 1 --nodes 2 --registry "${registry#*:}" --node-arg=--kubelet-port=10250
+# Some tests use names and images that do not exist. Their lookups fail on the node, instead of timing out.
+while read -r resolver; do
+  for node in node-1 node-2; do on_host $node ip route replace unreachable "$resolver"; done
+done < <(awk '$1 == "nameserver" && $2 ~ /^[0-9.]+$/ { print $2 }' /etc/resolv.conf)
 while IFS= read -r archive; do
   # skopeo takes a colon in a path for the start of an image's name.
   ln -sf "$images/$archive" "$reports/image.tar"
   skopeo copy --quiet --dest-tls-verify=false "docker-archive:$reports/image.tar" "docker://$registry/${archive%.tar}"
 done < <(find "$images" -name '*.tar' -printf '%P\n')
 export KUBE_TEST_REPO_LIST=$reports/registries.yaml
-printf "%sRegistry: $registry\n" promoterE2e buildImage gcEtcd gc sigStorage dockerLibrary >"$KUBE_TEST_REPO_LIST"
+printf "%sRegistry: $registry\n" promoterE2e buildImage gcEtcd gc sigStorage dockerLibrary invalid private \
+  cloudProviderGcp >"$KUBE_TEST_REPO_LIST"
 
 options=("focus=$focus" "skip=$skip" timeout=6h no-color)
 if [ -n "${GINKGO:-}" ]; then
