@@ -8,11 +8,15 @@
 //! - Each failure takes a token from a bucket that the whole queue shares, and retries wait while the bucket is empty.
 //!   A key that finally succeeds returns its tokens, so after an outage, all keys recover quickly.
 //! - A key whose writes keep triggering its next plan also gets a backoff after `MAX_SELF_TRIGGERED` plans in a row.
+//!
+//! A new leader's *first pass* over the existing objects rarely finds work, so changes go ahead of it.
 
+mod first_pass;
 mod retries;
 
 use crate::metrics::QueueMetrics;
 use crate::rate_limit::{TokenBucket, backoff};
+use first_pass::FirstPass;
 use kybern_api::ShrinkIfSparse;
 use parking_lot::Mutex;
 use retries::Retries;
@@ -49,6 +53,8 @@ const BURST: u32 = 100;
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of other keys after which a retry goes first. Retries are often slow, because of an unresponsive webhook.
 const MAX_READY_STREAK: u32 = 100;
+/// Number of other keys after which a key of the first pass goes first, so that the pass ends in a busy cluster too.
+const MAX_CHANGE_STREAK: u32 = 3;
 /// Time after which the history of a successful key is dropped, if nothing has queued the key again.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(2);
 /// Placeholder for a change whose revision is not known.
@@ -80,6 +86,8 @@ enum Cause {
 pub struct WorkQueue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
+    /// Held by the idle worker that takes the next key of the first pass.
+    first_pass_lock: tokio::sync::Mutex<()>,
 }
 
 struct State<K> {
@@ -88,7 +96,10 @@ struct State<K> {
     retries: Retries<K>,
     /// Number of keys taken from `ready` since the last retry.
     ready_streak: u32,
-    /// Keys in `ready` or `retries`, with the time when they were added.
+    first_pass: FirstPass<K>,
+    /// Number of keys taken since the last one of the first pass.
+    change_streak: u32,
+    /// Keys in `ready`, `retries` or `first_pass`, with the time when they were added.
     queued: HashMap<K, Instant>,
     /// Keys in progress, each with the reasons to process it again that have arisen since its processing started.
     in_progress: HashMap<K, Vec<Cause>>,
@@ -150,6 +161,8 @@ impl<K> WorkQueue<K> {
             ready: VecDeque::new(),
             retries: Retries::default(),
             ready_streak: 0,
+            first_pass: FirstPass::default(),
+            change_streak: 0,
             queued: HashMap::new(),
             in_progress: HashMap::new(),
             delayed: BTreeSet::new(),
@@ -159,7 +172,7 @@ impl<K> WorkQueue<K> {
             bucket: TokenBucket::new(BURST, REFILL_INTERVAL),
             metrics,
         };
-        Self { state: Mutex::new(state), changed: Notify::new() }
+        Self { state: Mutex::new(state), changed: Notify::new(), first_pass_lock: tokio::sync::Mutex::new(()) }
     }
 }
 
@@ -171,6 +184,12 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     /// Queues a key because of a change at this revision (0 if unknown).
     pub fn add_for_change(&self, key: K, revision: u64) {
         if self.state.lock().register_cause(key, Cause::Change(revision)) {
+            self.changed.notify_one();
+        }
+    }
+    /// Queues a key for the first pass, because of an existing object with this revision.
+    pub(crate) fn add_existing(&self, key: K, revision: u64) {
+        if self.state.lock().register_existing(key, revision) {
             self.changed.notify_one();
         }
     }
@@ -186,22 +205,31 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     }
     /// Waits for the next key to process. The caller must call [`WorkQueue::finish`] afterwards.
     pub async fn next(&self) -> K {
+        let mut has_yielded = false;
         loop {
             let changed = self.changed.notified();
-            let wake_at = {
+            let (wake_at, has_first_pass) = {
                 let mut state = self.state.lock();
                 let now = Instant::now();
                 state.enqueue_due(now);
                 state.expire_histories(now);
-                if let Some(key) = state.dequeue(now) {
+                if let Some(key) = state.dequeue(now, std::mem::take(&mut has_yielded)) {
                     if !state.queued.is_empty() {
                         self.changed.notify_one();
                     }
                     return key;
                 }
                 state.shrink_if_sparse();
-                state.next_wake_time(now)
+                (state.next_wake_time(now), !state.first_pass.is_empty())
             };
+            if has_first_pass {
+                // All workers together get the CPU share of one task. Otherwise, they would crowd out the scheduler,
+                // which is a single task that reads all pods at this time.
+                let _guard = self.first_pass_lock.lock().await;
+                tokio::task::yield_now().await;
+                has_yielded = true;
+                continue;
+            }
             match wake_at {
                 Some(at) => {
                     _ = tokio::time::timeout_at(at, changed).await;
@@ -266,11 +294,31 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         is_external_change
     }
 
-    /// Queues a key. Returns false if it is already queued.
-    fn enqueue(&mut self, key: K) -> bool {
+    /// Adds a key to the first pass, unless work on it has begun. Returns true if a worker must be woken.
+    fn register_existing(&mut self, key: K, revision: u64) -> bool {
+        if self.in_progress.contains_key(&key) || self.histories.contains_key(&key) {
+            return self.register_cause(key, Cause::Change(revision));
+        }
+        let (is_new, earlier) = (self.mark_queued(&key), self.first_pass.remove(&key));
+        if is_new || earlier.is_some() {
+            self.first_pass.insert(key, revision.max(earlier.unwrap_or(UNKNOWN_REVISION)));
+        }
+        is_new
+    }
+
+    /// Adds a key to `queued`. Returns false if it is there already.
+    fn mark_queued(&mut self, key: &K) -> bool {
         let Entry::Vacant(entry) = self.queued.entry(key.clone()) else { return false };
         entry.insert(Instant::now());
         self.metrics.record_enqueue();
+        true
+    }
+
+    /// Queues a key ahead of the first pass. Returns false if it is there already.
+    fn enqueue(&mut self, key: K) -> bool {
+        if !self.mark_queued(&key) && self.first_pass.remove(&key).is_none() {
+            return false;
+        }
         match self.histories.get(&key) {
             Some(history) if history.tokens > 0 => self.retries.push(key, history.urgent),
             _ => self.ready.push_back(key),
@@ -278,11 +326,16 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         true
     }
 
-    fn dequeue(&mut self, now: Instant) -> Option<K> {
+    /// Takes the next key. An idle worker gets one of the first pass only after it has yielded to other tasks.
+    fn dequeue(&mut self, now: Instant, has_yielded: bool) -> Option<K> {
         let may_retry = self.ready.is_empty() || self.ready_streak >= MAX_READY_STREAK;
         let retry = if may_retry && self.bucket.available_tokens(now) > 0 { self.retries.pop() } else { None };
         self.ready_streak = if retry.is_some() { 0 } else { self.ready_streak.saturating_add(1) };
-        let key = retry.or_else(|| self.ready.pop_front())?;
+        let may_continue_pass = self.change_streak >= MAX_CHANGE_STREAK || (has_yielded && self.ready.is_empty());
+        let existing = if retry.is_none() && may_continue_pass { self.first_pass.pop() } else { None };
+        let change_streak = if existing.is_some() { 0 } else { self.change_streak.saturating_add(1) };
+        let key = retry.or(existing).or_else(|| self.ready.pop_front())?;
+        self.change_streak = change_streak;
         if let Some(queued_at) = self.queued.remove(&key) {
             self.metrics.record_dequeue(now.saturating_duration_since(queued_at));
         }

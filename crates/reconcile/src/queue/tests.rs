@@ -222,3 +222,42 @@ async fn a_key_that_keeps_failing_is_pending_only_after_a_change() {
     process_next(&queue, "a", WorkResult::Idle).await;
     assert_eq!(queue.pending_keys(), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn changes_precede_the_first_pass_which_begins_with_the_latest_object() {
+    let queue = TestQueue::default();
+    for (key, revision) in [("old", 3), ("changed", 2), ("latest", 1), ("latest", 9), ("latest", 2), ("recent", 5)] {
+        queue.add_existing(key, revision);
+    }
+    queue.add("new");
+    queue.add_existing("new", 1);
+    queue.add("changed");
+    assert_eq!(queue.len(), 5);
+    for key in ["new", "changed", "latest", "recent", "old"] {
+        process_next(&queue, key, WorkResult::Idle).await;
+    }
+    assert!(queue.held_keys().is_empty() && queue.state.lock().first_pass.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn constant_changes_do_not_starve_the_first_pass() {
+    let queue = TestQueue::default();
+    queue.add_existing("a", 2);
+    queue.add_existing("b", 1);
+    for key in ["busy", "busy", "busy", "a", "busy", "busy", "busy", "b"] {
+        queue.add("busy");
+        process_next(&queue, key, WorkResult::Idle).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_pass_yields_but_does_not_wait_for_a_slow_key() {
+    let queue = TestQueue::default();
+    queue.add_existing("slow", 2);
+    queue.add_existing("other", 1);
+    assert_eq!(try_next(&queue), None, "other tasks run first");
+    assert_eq!(queue.next().await, "slow");
+    queue.add_existing("slow", 3);
+    assert_eq!(queue.next().await, "other");
+    assert!(queue.is_empty(), "no second worker gets the key in progress");
+}

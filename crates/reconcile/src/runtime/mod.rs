@@ -16,7 +16,7 @@ use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::{Reason, Status};
 use kybern_client::informer::{Handler, Informer};
 use kybern_client::informer_factory::SharedInformerFactory;
-use kybern_client::store::Delta;
+use kybern_client::store::{Delta, Store};
 use kybern_client::transport::Transport;
 use kybern_client::write::Writer;
 use parking_lot::Mutex;
@@ -133,7 +133,7 @@ impl Runtime {
             def,
         });
         self.metrics.add_controller(&controller);
-        let mut tasks = JoinSet::new();
+        let (mut tasks, mut existing) = (JoinSet::new(), Vec::new());
         for (watch, informer) in controller.def.watches.iter().zip(controller.informers.iter()) {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
             // next change arrives or another handler is added. The handler then returns false to unregister itself.
@@ -141,12 +141,15 @@ impl Runtime {
             let handler: Handler = Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
                 if let Some(delta) = delta {
-                    controller.enqueue_affected_keys(&key_fn, delta);
+                    controller.enqueue_affected_keys(&key_fn, delta, WorkQueue::add_for_change);
                 }
                 true
             });
-            if watch.includes_existing { informer.add_handler(handler) } else { informer.add_change_handler(handler) }
+            informer.add_change_handler(handler);
+            // The snapshot is taken after the handler is added, so that no change falls between them.
+            existing.extend(watch.includes_existing.then(|| (Arc::clone(&watch.keys), informer.store())));
         }
+        tasks.spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(&controller).enqueue_existing(existing)));
         let permissions_task = Arc::clone(&controller).retry_on_permission_changes(self.permissions.0.subscribe());
         tasks.spawn(cancel.clone().run_until_cancelled_owned(permissions_task));
         controller.def.initial_keys.iter().cloned().for_each(|key| controller.queue.add(key));
@@ -190,12 +193,24 @@ impl Controller {
         self.queue.pending_keys().into_iter().map(|(key, failures)| (self.def.name, key, failures)).collect()
     }
 
-    /// Queues the keys that a change affects.
-    fn enqueue_affected_keys(&self, key_fn: &KeyFn, delta: &Delta) {
+    /// Queues the keys for the first pass. In an informer's handler, this would delay all controllers' changes.
+    async fn enqueue_existing(self: Arc<Self>, stores: Vec<(KeyFn, Store)>) {
+        for (key_fn, store) in stores {
+            let items = Vec::from_iter(store.iter());
+            for item in items {
+                let addition = Delta { old: None, new: Some(item.clone()) };
+                self.enqueue_affected_keys(&key_fn, &addition, WorkQueue::add_existing);
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+    }
+
+    /// Calls `add` with each key that a change affects, and the revision of the change.
+    fn enqueue_affected_keys(&self, key_fn: &KeyFn, delta: &Delta, add: fn(&WorkQueue<Key>, Key, u64)) {
         // The revision of a deletion is unknown.
         let revision = delta.new.as_ref().map_or(UNKNOWN_REVISION, |item| item.object.revision);
         match catch_unwind(AssertUnwindSafe(|| affected_keys(key_fn, delta, &View::new(Arc::clone(&self.sources))))) {
-            Ok(keys) => keys.into_iter().for_each(|key| self.queue.add_for_change(key, revision)),
+            Ok(keys) => keys.into_iter().for_each(|key| add(&self.queue, key, revision)),
             Err(panic) => {
                 let object = delta.latest().map(|item| item.object.metadata.key()).unwrap_or_default();
                 self.report_panic(&object, panic.as_ref());

@@ -240,3 +240,30 @@ fn a_replaced_object_is_a_deletion_and_a_creation() {
     let keys = affected_keys(&watch.keys, &Delta { old, new }, &View::new(Arc::default()));
     assert_eq!(keys, [Key::new("", "a"), Key::new("", "b")]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_object_does_not_wait_for_the_existing_ones() {
+    const EXISTING: usize = 500;
+    let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
+    let writer = Writer::new(Arc::clone(&transport), "test", 0);
+    let cancel = CancellationToken::new();
+    let runtime = runtime(&transport, &cancel);
+    let (sender, mut planned_names) = tokio::sync::mpsc::unbounded_channel();
+    let plan: PlanFn = Arc::new(move |_, key| {
+        sender.send(key.name.clone()).expect("the test is running");
+        Ok(Plan::none())
+    });
+    let watches = vec![Watch::primary::<ConfigMap>()];
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 4, plan };
+    for number in 0..EXISTING {
+        create(&writer, &format!("old-{number}")).await;
+    }
+    tokio::spawn(async move { runtime.run(def, cancel).await });
+    let mut names = vec![planned_names.recv().await.expect("a plan")];
+    create(&writer, "new").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    names.extend(std::iter::from_fn(|| planned_names.try_recv().ok()));
+    assert_eq!(names.len(), EXISTING + 1);
+    let position = names.iter().position(|name| name == "new").expect("a plan for the new object");
+    assert!(position < EXISTING / 5, "{position} plans came first");
+}
