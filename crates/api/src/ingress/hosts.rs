@@ -29,7 +29,29 @@ fn suffixes(host: &str) -> impl Iterator<Item = &str> {
 
 /// The hosts of each namespace. In the ConfigMap, each key is a namespace, and its value has one host per line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HostRecord(BTreeMap<SmolStr, BTreeSet<SmolStr>>);
+pub struct HostRecord(BTreeMap<SmolStr, SortedHosts>);
+
+/// Hosts in ascending order, without duplicates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SortedHosts(Vec<SmolStr>);
+
+impl SortedHosts {
+    fn new(mut hosts: Vec<SmolStr>) -> Self {
+        // The stable sort takes linear time for a sorted list with a few additions.
+        hosts.sort();
+        hosts.dedup();
+        Self(hosts)
+    }
+    /// Returns true if the host is present. It is first looked for at `next`, which is then set to the position after
+    /// it, so that lookups in ascending order need no search.
+    fn contains(&self, host: &str, next: &mut usize) -> bool {
+        let position = match self.0.get(*next) {
+            Some(expected) if expected == host => Ok(*next),
+            _ => self.0.binary_search_by(|own| own.as_str().cmp(host)),
+        };
+        position.map(|position| *next = position + 1).is_ok()
+    }
+}
 
 #[derive(Default, Deserialize)]
 struct ConfigMapView {
@@ -44,24 +66,27 @@ impl HostRecord {
     /// Reads the record from its ConfigMap.
     pub fn from_object(config_map: &Object) -> Self {
         let data = config_map_data(config_map);
-        let parse = |hosts: String| hosts.split_whitespace().map(SmolStr::new).collect();
+        let parse = |hosts: String| SortedHosts::new(hosts.split_ascii_whitespace().map(SmolStr::new).collect());
         Self(data.into_iter().map(|(namespace, hosts)| (namespace, parse(hosts))).collect())
     }
     /// Returns the data for the ConfigMap.
     pub fn to_data(&self) -> BTreeMap<String, String> {
-        let lines = |hosts: &BTreeSet<SmolStr>| hosts.iter().flat_map(|host| [host.as_str(), "\n"]).collect();
+        let lines = |hosts: &SortedHosts| hosts.0.iter().flat_map(|host| [host.as_str(), "\n"]).collect();
         self.0.iter().map(|(namespace, hosts)| (namespace.to_string(), lines(hosts))).collect()
     }
     /// Returns the hosts that this record gives to a namespace and `other` does not.
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a SmolStr> {
-        self.0.iter().flat_map(move |(namespace, hosts)| hosts.iter().filter(move |host| !other.lists(namespace, host)))
+        self.0.iter().flat_map(move |(namespace, hosts)| {
+            let (others, mut next) = (other.0.get(namespace), 0);
+            hosts.0.iter().filter(move |host| !others.is_some_and(|others| others.contains(host, &mut next)))
+        })
     }
     /// Returns the entries as claims of Gateway routes. They must follow the claims of the Ingresses, so that an
     /// Ingress keeps a host that a route in its namespace names too.
     pub fn gateway_claims(&self) -> impl Iterator<Item = HostClaim<'_>> {
         static NO_NAME: SmolStr = SmolStr::new_static("");
         self.0.iter().flat_map(|(namespace, hosts)| {
-            hosts.iter().map(move |host| HostClaim {
+            hosts.0.iter().map(move |host| HostClaim {
                 host,
                 namespace,
                 name: &NO_NAME,
@@ -71,7 +96,7 @@ impl HostRecord {
     }
     /// Returns true if the record gives a host to a namespace.
     pub fn lists(&self, namespace: &str, host: &str) -> bool {
-        self.0.get(namespace).is_some_and(|hosts| hosts.contains(host))
+        self.0.get(namespace).is_some_and(|hosts| hosts.contains(host, &mut 0))
     }
 }
 
@@ -134,7 +159,10 @@ struct RouteWildcard {
 /// The owner of each host.
 #[derive(Debug, Default)]
 pub struct HostOwners {
-    owners: HashMap<SmolStr, HostOwner>,
+    /// In the order of their claims, which is often nearly that of the record.
+    owners: Vec<(SmolStr, HostOwner)>,
+    /// The position of each host in `owners`.
+    positions: HashMap<SmolStr, usize>,
     exclusive_wildcards: HashMap<SmolStr, ExclusiveWildcard>,
     /// By the wildcard without its `*`.
     route_wildcards: HashMap<SmolStr, RouteWildcard>,
@@ -146,9 +174,13 @@ impl HostOwners {
     /// `record` is None until the first host has been recorded. Wildcards exclude nobody then, so that a cluster that
     /// was upgraded or imported keeps serving the hosts that it has.
     pub fn new<'a>(record: Option<&HostRecord>, claims: impl Iterator<Item = HostClaim<'a>>) -> Self {
-        let mut this = Self::default();
-        let (recorded, new): (Vec<_>, Vec<_>) =
-            claims.partition(|claim| record.is_some_and(|record| record.lists(claim.namespace, claim.host)));
+        let (mut this, mut next) = (Self::default(), 0);
+        let (recorded, new): (Vec<_>, Vec<_>) = claims.partition(|claim| {
+            let hosts = record.and_then(|record| record.0.get(claim.namespace));
+            hosts.is_some_and(|hosts| hosts.contains(claim.host, &mut next))
+        });
+        this.owners.reserve(recorded.len() + new.len());
+        this.positions.reserve(recorded.len() + new.len());
         for claim in recorded.iter().chain(&new).filter(|claim| claim.is_exclusive_wildcard) {
             this.exclusive_wildcards.entry(claim.host.clone()).or_default().claimants.insert(claim.namespace.clone());
             if claim.name.is_empty() {
@@ -168,7 +200,12 @@ impl HostOwners {
 
     fn assign(&mut self, HostClaim { host, namespace, name, .. }: HostClaim<'_>, is_recorded: bool) {
         let claimant = || HostOwner { namespace: namespace.clone(), name: name.clone(), is_recorded };
-        if self.owners.entry(host.clone()).or_insert_with(claimant).namespace != *namespace {
+        let position = *self.positions.entry(host.clone()).or_insert(self.owners.len());
+        if position == self.owners.len() {
+            self.owners.push((host.clone(), claimant()));
+        }
+        // Each wildcard of a route is also an exclusive one.
+        if self.exclusive_wildcards.is_empty() || self.owners[position].1.namespace != *namespace {
             return;
         }
         for suffix in suffixes(host) {
@@ -184,6 +221,10 @@ impl HostOwners {
         }
     }
 
+    fn get(&self, host: &str) -> Option<&HostOwner> {
+        self.positions.get(host).map(|position| &self.owners[*position].1)
+    }
+
     /// Returns the wildcard that keeps `namespace` from claiming `host`, and its owner. A wildcard excludes nobody if
     /// another namespace already has a host below it. Otherwise a tenant could lock others out of their own domain.
     fn excluding_wildcard(&self, host: &str, namespace: &str) -> Option<(String, &HostOwner)> {
@@ -196,16 +237,17 @@ impl HostOwners {
             return of_route;
         }
         let wildcard = wildcard_for(host)?;
-        let owner = self.owners.get(wildcard.as_str()).filter(|owner| owner.namespace != namespace)?;
+        let owner = self.get(wildcard.as_str()).filter(|owner| owner.namespace != namespace)?;
         let is_exclusive = self.exclusive_wildcards.get(wildcard.as_str())?.claimants.contains(&owner.namespace);
         (is_exclusive && self.foreign_host_below(&wildcard).is_none()).then_some((wildcard, owner))
     }
 
     /// Returns a host that an exclusive wildcard matches, but that another namespace owns.
     pub(super) fn foreign_host_below(&self, wildcard: &str) -> Option<(&SmolStr, &HostOwner)> {
-        let namespace = &self.owners.get(wildcard)?.namespace;
+        let namespace = &self.get(wildcard)?.namespace;
         let mut hosts = self.exclusive_wildcards.get(wildcard)?.host_by_namespace.iter();
-        self.owners.get_key_value(hosts.find(|(other, _)| *other != namespace)?.1)
+        let (_, host) = hosts.find(|(other, _)| *other != namespace)?;
+        Some((host, self.get(host)?))
     }
 
     /// Checks that `namespace` owns a host that it has claimed.
@@ -213,7 +255,7 @@ impl HostOwners {
     /// # Errors
     /// A message that names the owner.
     pub fn check(&self, host: &str, namespace: &str) -> Result<(), String> {
-        match self.owners.get(host) {
+        match self.get(host) {
             Some(owner) if owner.namespace == namespace => Ok(()),
             Some(owner) => Err(format!("host {host:?} belongs to {owner}, which claimed it first")),
             None => Err(match self.excluding_wildcard(host, namespace) {
@@ -231,12 +273,12 @@ impl HostOwners {
     /// Returns the owner of a requested host, by its name or through a wildcard.
     pub fn owner_of(&self, host: &str) -> Option<&HostOwner> {
         let of_route = || suffixes(host).find_map(|suffix| self.route_wildcards.get(suffix)?.owner.as_ref());
-        self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str())).or_else(of_route)
+        self.get(host).or_else(|| self.get(wildcard_for(host)?.as_str())).or_else(of_route)
     }
 
     /// Returns all hosts and wildcards with their owners.
     pub fn iter(&self) -> impl Iterator<Item = (&SmolStr, &HostOwner)> {
-        self.owners.iter()
+        self.owners.iter().map(|(host, owner)| (host, owner))
     }
 
     /// Returns the record of the current owners, and for each namespace that does not fit, its first omitted host.
@@ -253,13 +295,17 @@ impl HostOwners {
         for (index, (namespace, mut hosts)) in namespaces.into_iter().enumerate() {
             hosts.sort_by_key(|(host, owner)| (!owner.is_recorded, *host));
             let (share, mut used) = (free_bytes / (count - index), namespace.len());
+            let mut kept = Vec::with_capacity(hosts.len());
             for (host, owner) in hosts {
                 if used + host.len() >= share {
                     omitted.push((host, owner));
                     break;
                 }
                 used += host.len() + 1;
-                record.0.entry(namespace.clone()).or_default().insert(host.clone());
+                kept.push(host.clone());
+            }
+            if !kept.is_empty() {
+                record.0.insert(namespace.clone(), SortedHosts::new(kept));
             }
             free_bytes = free_bytes.saturating_sub(used);
         }
@@ -271,6 +317,17 @@ impl HostOwners {
 mod tests {
     use super::*;
     use smol_str::format_smolstr;
+
+    #[test]
+    fn a_lookup_does_not_depend_on_the_previous_one() {
+        let hosts = SortedHosts::new(["f", "b", "d", "b"].map(SmolStr::new).into());
+        assert_eq!(hosts.0, ["b", "d", "f"]);
+        for host in ["a", "b", "c", "d", "f", "g"] {
+            for mut next in 0..5 {
+                assert_eq!(hosts.contains(host, &mut next), "bdf".contains(host), "{host}");
+            }
+        }
+    }
 
     #[test]
     fn a_namespace_with_too_many_hosts_loses_only_its_own_new_entries() {

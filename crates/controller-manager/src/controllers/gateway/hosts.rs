@@ -3,7 +3,7 @@
 use super::attachments::{Attachments, RouteId};
 use super::cluster::ClusterView;
 use super::reports::{Warning, plan_events};
-use crate::controllers::ingress::host_record;
+use crate::controllers::ingress::{host_record, served_ingresses};
 use kybern_api::ingress::gateway::{CLAIMS_CONFIG_MAP, GROUP};
 use kybern_api::ingress::{HostClaim, HostOwners, HostRecord};
 use kybern_gateway::objects::Parsed;
@@ -12,6 +12,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::plan::Plan;
 use kybern_reconcile::view::PlanContext;
 use smol_str::SmolStr;
+use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
 
 /// The Ingress controller and the proxies treat the published hosts like those of Ingresses.
@@ -25,20 +26,26 @@ pub(super) fn plan(
     let gateways = Vec::from_iter(model.gateways.iter().filter(|gateway| !gateway.has_pool_address(cluster)));
     let listeners = Vec::from_iter(gateways.iter().flat_map(|gateway| &gateway.listeners));
     let of_routes = route_hosts(&listeners, attachments, &record);
-    let recorded = HashMap::from_iter(record.gateway_claims().map(|claim| (claim.host, claim.namespace)));
+    let names = BTreeSet::from_iter(listeners.iter().map(|listener| &listener.spec.hostname));
+    let recorded = record.gateway_claims().filter(|claim| names.contains(claim.host));
+    let recorded = HashMap::from_iter(recorded.map(|claim| (claim.host, claim.namespace)));
     let reserved = listeners.iter().filter_map(|listener| reservation(listener, attachments, &recorded, cluster));
     let claims = of_routes.iter().map(|(route, host)| claim(host, &route.name.namespace, &route.name.name));
     let (claims, _) = HostOwners::new(Some(&record), claims.chain(reserved)).to_record();
 
-    let owners = if listeners.is_empty() { HostOwners::default() } else { host_record::owners(view) };
-    let mut warnings = Vec::from_iter(of_routes.iter().filter_map(|(route, host)| {
-        let owner = owners.owner_of(host).filter(|owner| owner.is_ingress())?;
+    // Only conflicts with Ingresses and those of ListenerSets need all owners.
+    let cell = OnceCell::new();
+    let owners = || cell.get_or_init(|| host_record::owners(view));
+    let has_ingresses = !served_ingresses(view).is_empty();
+    let mut warnings = Vec::from_iter(of_routes.iter().take_while(|_| has_ingresses).filter_map(|(route, host)| {
+        let owner = owners().owner_of(host).filter(|owner| owner.is_ingress())?;
         let route = view.store(GROUP, route.plural).get(&route.name)?.extract::<Parsed<spec::Route>>()?;
         Some((&route.header, "Conflict", format!("on the ports of Ingresses, host {host:?} belongs to {owner}")))
     }));
     for gateway in gateways {
-        warnings
-            .extend(gateway.accepted_listeners().filter_map(|own| set_conflict(gateway, own, attachments, &owners)));
+        let namespace = &gateway.object.header.name.namespace;
+        let foreign = gateway.accepted_listeners().filter(|own| own.owner.name.namespace != *namespace);
+        warnings.extend(foreign.filter_map(|own| set_conflict(gateway, own, attachments, owners())));
     }
     let mut plan = plan_events(warnings, context);
     plan.add_action(host_record::write(view, CLAIMS_CONFIG_MAP, &claims)?);
@@ -93,7 +100,7 @@ fn set_conflict<'a>(
     owners: &HostOwners,
 ) -> Option<Warning<'a>> {
     let (host, namespace, parent) = (&listener.spec.hostname, &listener.owner.name.namespace, &gateway.object.header);
-    let owner = &owners.owner_of(host).filter(|_| *namespace != parent.name.namespace)?.namespace;
+    let owner = &owners.owner_of(host)?.namespace;
     let serves_host = |own: &Listener<'_>| {
         own.spec.hostname == *host
             || (own.spec.port == listener.spec.port && attachments.of(own).any(|(_, route)| route.hosts.contains(host)))

@@ -180,7 +180,7 @@ fn served_classes(view: &View) -> Vec<ServedClass> {
 }
 
 /// Returns the Ingresses and IngressRoutes whose class Kybern serves, in no particular order.
-fn served_ingresses(view: &View) -> Vec<&ingress_api::Ingress> {
+pub(crate) fn served_ingresses(view: &View) -> Vec<&ingress_api::Ingress> {
     let classes = served_classes(view);
     let ingresses = view.of::<Ingress>().iter().filter_map(parsed_ingress);
     let routes = traefik::served_routes(view, &classes).into_iter().map(|(_, route)| route);
