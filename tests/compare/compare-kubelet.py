@@ -5,7 +5,7 @@ Fails if an outcome differs: a phase, a condition, an exit code, or the result o
 --details also lists all differences in statuses, events and output, many of which depend on timing.
 The scenarios in kubelet/pods.py wait for fixed times, so they need an otherwise idle machine.
 
-Needs root, kubectl, ctr, cc, script(1) and a dynamically linked kubelet, such as conda-forge's.
+Needs root, kubectl, ctr, curl, cc, script(1) and a dynamically linked kubelet, such as conda-forge's.
 """
 
 import argparse

@@ -71,6 +71,17 @@ class Lab:
     def ctr(self, *arguments):
         return run("ctr", "--address", self.flags["--run-dir"] + "/containerd.sock", "-n", "k8s.io", *arguments)
 
+    def remove_container(self, container_id: str) -> None:
+        """Does what `crictl rm --force` does. With ctr, the container would stay in CRI's list."""
+        message = bytes([0x0A, len(container_id)]) + container_id.encode()
+        frame = struct.pack(">?I", False, len(message)) + message
+        run(
+            *("curl", "--http2-prior-knowledge", "--unix-socket", self.flags["--run-dir"] + "/containerd.sock"),
+            *("--noproxy", "*", "--header", "Content-Type: application/grpc", "--data-binary", "@-"),
+            "http://localhost/runtime.v1.RuntimeService/RemoveContainer",
+            input=frame.decode(),
+        )
+
     def shift_clock(self, seconds):
         with self.offset.open("r+b") as file:
             file.write(struct.pack("q", seconds))

@@ -101,6 +101,9 @@ class Subject:
     def node_becomes(self, test):
         return within(LIMIT, lambda: test(self.get(f"nodes/{NODE}")))
 
+    def remove_container(self):
+        self.lab.remove_container(self.container_id())
+
     def kill_sandbox(self):
         labels = f'labels."io.kubernetes.pod.name"=={self.name},labels."io.cri-containerd.kind"==sandbox'
         self.lab.ctr("tasks", "kill", "-s", "KILL", self.lab.ctr("containers", "list", "-q", labels).strip())
@@ -264,6 +267,20 @@ def configmap_changes(s):
 
 for outage in ("restart", "cut"):
     SCENARIOS[outage] = [keeps_running, crashes, fails, is_created, is_deleted, is_force_deleted, configmap_changes]
+
+
+@scenario("restart")
+def container_removed(s):
+    yield s.start()
+    yield s.remove_container()
+    return s.restarts()
+
+
+@scenario("restart")
+def container_removed_never(s):
+    yield s.start(restartPolicy="Never")
+    yield s.remove_container()
+    return s.ends()
 
 
 @scenario("cut")

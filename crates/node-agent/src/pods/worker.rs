@@ -8,7 +8,7 @@ use super::resize::{PendingResize, PodResourceState};
 use super::status::{Termination, WaitingReason};
 use super::status_patch::StatusReport;
 use super::worker_state::{StateEvent, WorkerState};
-use super::{PodContext, context, sandbox, spec, start, termination_message};
+use super::{PodContext, config, context, sandbox, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
 use crate::node::termination_metrics::TerminationCounter;
@@ -510,7 +510,8 @@ impl PodWorker {
         if let Some(sandbox) = &mut observed.sandbox {
             // A pod's first address has the family of the node's first address.
             sandbox.ips.sort_by_key(|ip| ip.contains(':') != self.context.config.node_ip.is_ipv6());
-            sandbox.has_stale_address = sandbox::has_stale_address(&self.context, sandbox);
+            let has_lost_address = sandbox.ready && sandbox.ips.is_empty() && !config::uses_host_network(pod);
+            sandbox.has_stale_address = has_lost_address || sandbox::has_stale_address(&self.context, sandbox);
         }
         if observed.has_stale_address() && !self.last_observed.has_stale_address() {
             let message = "Pod sandbox changed, it will be killed and re-created.";

@@ -70,7 +70,7 @@ pub(super) fn conditions(
         let message = ctx.termination.map(|termination| termination.message.clone()).unwrap_or_default();
         set_or_remove_condition(&mut conditions, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
     }
-    let pending = ctx.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
+    let pending = ctx.pending_resize.filter(|_| !ctx.finished).map(|p| (p.reason.as_str(), p.message.clone()));
     set_or_remove_condition(&mut conditions, "PodResizePending", pending, ctx);
     let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
     let in_progress = resize::is_in_progress(ctx.resources, is_running).then(|| ("", String::new()));

@@ -29,7 +29,7 @@ pub struct Sandbox {
     pub attempt: u32,
     /// The pod's addresses. Empty if it uses the node's network.
     pub ips: Vec<String>,
-    /// True if its addresses are from an earlier podCIDR of the node, so that it must be replaced.
+    /// True if its addresses are lost or from an earlier podCIDR of the node, so that it must be replaced.
     pub has_stale_address: bool,
     /// The runtime handler. Empty for the default one.
     pub handler: String,
@@ -114,7 +114,7 @@ impl ObservedPod {
     pub fn is_latest_sandbox(&self, sandbox: &str) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.id == sandbox)
     }
-    /// Returns true if the pod's sandbox has addresses from an earlier podCIDR of the node.
+    /// Returns true if the pod's sandbox must be replaced because of its addresses.
     pub fn has_stale_address(&self) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.has_stale_address)
     }

@@ -139,6 +139,7 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
     ephemeral.sort_by(|a, b| a.name.cmp(&b.name));
     let ips = pod_ips(ctx, &old);
     let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
+    let has_same_phase = old.phase.as_ref() == Some(&phase);
     PodStatus {
         resources: resize::applied_resources(ctx.pod, ctx.resources, is_running),
         allocated_resources: resize::pod_totals(ctx.pod, "requests"),
@@ -151,8 +152,8 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
         pod_ip: ips.first().cloned(),
         pod_ips: if ips.is_empty() { None } else { Some(ips.into_iter().map(|ip| PodIP { ip }).collect()) },
         start_time: old.start_time.clone().or(Some(to_time(ctx.now))),
-        reason: ctx.termination.map(|t| t.reason.clone()).or(old.reason.clone()),
-        message: ctx.termination.map(|t| t.message.clone()).or(old.message.clone()),
+        reason: ctx.termination.map(|t| t.reason.clone()).or(old.reason.clone().filter(|_| has_same_phase)),
+        message: ctx.termination.map(|t| t.message.clone()).or(old.message.clone().filter(|_| has_same_phase)),
         observed_generation: ctx.pod.metadata.generation,
         phase: Some(phase),
         ..old
@@ -184,21 +185,29 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         Some(instance) => plan::should_restart(ctx.pod, ctx.observed, c, container_type, instance, code),
         None => spec::is_restartable(ctx.pod, c, container_type, code),
     };
-    let initialized = spec.containers.iter().any(|c| latest(c).is_some());
+    if plan::has_init_failed(ctx.pod, spec, ctx.observed) {
+        // A failed pod's resources count as free, so its sidecars must stop first.
+        return if ctx.observed.running_containers().next().is_some() { "Pending" } else { "Failed" }.into();
+    }
+    let lost_exit_code = |c: &core::Container| plan::lost_exit_code(ctx.pod, ctx.observed, c, ContainerType::Main);
+    let initialized = spec.containers.iter().any(|c| latest(c).is_some() || lost_exit_code(c).is_some());
     let is_deleted_and_finished = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
-    for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
+    for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c)) {
         match latest(c) {
             Some(l) if l.state == RuntimeState::Exited && l.exit_code == 0 => {}
-            Some(l) if l.state == RuntimeState::Exited && !will_restart(c, ContainerType::Init, l.exit_code) => {
-                // A failed pod's resources count as free, so its sidecars must stop first.
-                return if ctx.observed.running_containers().next().is_some() { "Pending" } else { "Failed" }.into();
-            }
+            // Init containers run again in a new sandbox, for example after a reboot.
+            Some(l) if l.state == RuntimeState::Running => return "Pending".into(),
+            _ if initialized => {}
             _ if is_deleted_and_finished => return "Failed".into(),
             _ => return "Pending".into(),
         }
     }
     let mut ended_containers = Vec::new();
     for c in &spec.containers {
+        if let Some(code) = lost_exit_code(c) {
+            ended_containers.push((c, code));
+            continue;
+        }
         match latest(c) {
             Some(l) if l.state == RuntimeState::Exited => ended_containers.push((c, l.exit_code)),
             Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
@@ -239,26 +248,35 @@ fn phase_while_waiting(reported_phase: &str) -> String {
     if reported_phase == "Running" { "Running".into() } else { "Pending".into() }
 }
 
+/// Returns a terminated state that does not come from the runtime.
+fn assumed_exit_state(exit_code: i32, reason: &str, message: &str) -> ContainerState {
+    let (reason, message) = (Some(reason.into()), Some(message.into()));
+    let terminated = ContainerStateTerminated { exit_code, reason, message, ..Default::default() };
+    ContainerState { terminated: Some(terminated), ..Default::default() }
+}
+
 /// Returns the state of a container whose exit was not observed.
 fn unobserved_exit_state() -> ContainerState {
-    let terminated = ContainerStateTerminated {
-        exit_code: UNKNOWN_EXIT_CODE,
-        reason: Some("ContainerStatusUnknown".into()),
-        message: Some("The container could not be located when the pod was terminated".into()),
-        ..Default::default()
-    };
-    ContainerState { terminated: Some(terminated), ..Default::default() }
+    let message = "The container could not be located when the pod was terminated";
+    assumed_exit_state(UNKNOWN_EXIT_CODE, "ContainerStatusUnknown", message)
 }
 
 /// Returns the `lastState` of a container that a `RestartAllContainers` rule has removed.
 fn removed_for_restart_state() -> ContainerState {
-    let terminated = ContainerStateTerminated {
-        exit_code: UNKNOWN_EXIT_CODE,
-        reason: Some("RestartingAllContainers".into()),
-        message: Some("The container is removed because RestartAllContainers in place".into()),
-        ..Default::default()
-    };
-    ContainerState { terminated: Some(terminated), ..Default::default() }
+    let message = "The container is removed because RestartAllContainers in place";
+    assumed_exit_state(UNKNOWN_EXIT_CODE, "RestartingAllContainers", message)
+}
+
+/// Returns the `lastState` of a container that has disappeared since it was reported.
+fn lost_last_state(reported: &ContainerStatus) -> Option<ContainerState> {
+    let message = "The container could not be located when the pod was deleted.  The container used to be Running";
+    match &reported.state {
+        Some(state) if state.running.is_some() => {
+            Some(assumed_exit_state(UNKNOWN_EXIT_CODE, "ContainerStatusUnknown", message))
+        }
+        Some(state) if state.terminated.is_some() => Some(state.clone()),
+        _ => reported.last_state.clone(),
+    }
 }
 
 fn restart_count(attempt: u32) -> i32 {
@@ -453,22 +471,32 @@ fn missing_container_status(
     let restarts_at_removal =
         restarts_at_removal.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
+    let is_final = plan::lost_exit_code(ctx.pod, ctx.observed, container, container_type).is_some();
     if let Some(old) = terminated_status
         && (ctx.finished
+            || is_final
             || restarts_at_removal.is_none() && matches!(container_type, ContainerType::Init | ContainerType::Sidecar))
     {
         return old.clone();
     }
-    let last_state = restarts_at_removal
-        .map(|_| removed_for_restart_state())
-        .or_else(|| old_status.and_then(|old| old.last_state.clone()));
+    let last_state =
+        restarts_at_removal.map(|_| removed_for_restart_state()).or_else(|| old_status.and_then(lost_last_state));
+    let state = if is_final { unobserved_exit_state() } else { default_waiting_state(ctx, container, container_type) };
+    let has_completed = container_type == ContainerType::Init
+        && ctx.pod.spec.as_ref().is_some_and(|spec| has_any_main_container_started(ctx, spec));
+    if let Some(old) = old_status.filter(|_| has_completed) {
+        let message = "Unable to get init container status from container runtime and pod has been initialized, \
+                       treat it as exited normally";
+        let state = Some(assumed_exit_state(0, "Completed", message));
+        return ContainerStatus { state, ready: true, started: Some(false), ..old.clone() };
+    }
     ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
         image_id: String::new(),
         restart_count: restarts_at_removal
             .map_or_else(|| old_status.map_or(0, plan::next_restart_count), |count| count.saturating_add(1)),
-        state: Some(default_waiting_state(ctx, container, container_type)),
+        state: Some(state),
         last_state: Some(last_state.unwrap_or_default()),
         ready: false,
         started: (container_type != ContainerType::Ephemeral).then_some(false),

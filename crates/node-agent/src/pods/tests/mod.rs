@@ -411,6 +411,7 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_whose_deletion_is_undone_runs_again() {
     let (node, mut test_pod) = (start_node(), pod());
+    test_pod["spec"]["restartPolicy"] = "Always".into();
     test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
     let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || node.status()["phase"] == "Running").await;

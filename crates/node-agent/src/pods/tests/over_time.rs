@@ -70,3 +70,16 @@ async fn an_exit_event_counts_before_cri_shows_the_exit() {
     tokio::time::sleep(RELIST_INTERVAL * 2).await;
     assert!(!is_ready(&node));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sandbox_without_an_address_is_replaced() {
+    let (node, mut pod) = (start_node(), pod());
+    pod["spec"]["hostNetwork"] = false.into();
+    pod["metadata"]["uid"] = "u1".into();
+    let config = pb::PodSandboxConfig { labels: [(POD_UID.into(), "u1".into())].into(), ..Default::default() };
+    let id = node.runtime.run_sandbox(config, "").await.unwrap();
+    node.runtime.state.lock().sandboxes.get_mut(&id).unwrap().network = None;
+    node.manifests.send_replace(vec![parse_object(pod.to_string().as_bytes()).unwrap()]);
+    wait_until("the pod runs", || !node.running_containers("u1").is_empty()).await;
+    assert_eq!(node.count_calls("RunPodSandbox"), 2);
+}

@@ -357,7 +357,7 @@
   pod: *renewed
   observed:
     sandbox: {id: s0, ready: true}
-    containers: [{id: a0, name: a, step: 5, sandbox: s0, state: exited, exit_code: 143, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z, requested_image: "x:1"}]
+    containers: [{id: a0, name: a, step: 5, sandbox: s0, state: exited, exit_code: 143, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z, was_interrupted: true, requested_image: "x:1"}]
   now: 2026-01-01T00:00:01Z
   expect: [start a attempt 1 step 1]
 
@@ -482,3 +482,60 @@
     containers: [{id: i0, name: i, sandbox: s0, state: running, requested_image: "x:1"}]
   now: 2026-01-01T00:00:00Z
   expect: []
+
+- name: a changed image does not restart a container that has ended by itself
+  pod: *renewed
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: [{id: a0, name: a, sandbox: s0, state: exited, requested_image: "x:1"}]
+  now: 2026-01-01T00:00:00Z
+  expect: [stop sandbox s0]
+
+- name: a removed init container does not run again beside the next one
+  pod: *init
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: [{id: x, name: i2, sandbox: s0, state: running}]
+  now: 2026-01-01T00:00:00Z
+  expect: []
+
+- name: a sidecar that has crashed after its start does not hold up the initialization
+  pod: {metadata: {name: p}, spec: {initContainers: [{name: s, restartPolicy: Always}, {name: i}], containers: [{name: a}]}}
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: [{id: i0, name: i, sandbox: s0, state: exited}, {id: x, name: s, sandbox: s0, state: exited}]
+  now: 2026-01-01T00:00:00Z
+  expect: [start s attempt 1 step 1, start a attempt 0 step 0]
+
+- name: a removed container does not run again with restartPolicy Never
+  pod:
+    metadata: {name: p}
+    spec: {restartPolicy: Never, initContainers: [{name: i}], containers: [{name: a}]}
+    status: {phase: Running, containerStatuses: [{name: a, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://a0", state: {running: {}}}]}
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: []
+  now: 2026-01-01T00:00:00Z
+  expect: [stop sandbox s0]
+
+- name: a removed init container does not run again with restartPolicy Never
+  pod:
+    metadata: {name: p}
+    spec: {restartPolicy: Never, initContainers: [{name: i}], containers: [{name: a}]}
+    status: {initContainerStatuses: [{name: i, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://i0", state: {running: {}}}]}
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: []
+  now: 2026-01-01T00:00:00Z
+  expect: [stop sandbox s0]
+
+- name: a removed container that has succeeded does not run again
+  pod:
+    metadata: {name: p}
+    spec: {restartPolicy: OnFailure, containers: [{name: a}, {name: b}]}
+    status: {containerStatuses: [{name: a, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://a0", state: {terminated: {exitCode: 0}}}]}
+  observed:
+    sandbox: {id: s0, ready: true}
+    containers: []
+  now: 2026-01-01T00:00:00Z
+  expect: [start b attempt 0 step 0]

@@ -223,7 +223,7 @@
   pod: {metadata: {name: p}, spec: {restartPolicy: Never, containers: [{name: a, image: "x:2"}]}, status: {phase: Running}}
   observed:
     sandbox: {id: s, ready: true, ips: [10.42.0.5]}
-    containers: [{id: a0, name: a, sandbox: s, state: exited, exit_code: 143, started: 2026-01-01T00:00:10Z, finished: 2026-01-01T00:00:11Z, requested_image: "x:1"}]
+    containers: [{id: a0, name: a, sandbox: s, state: exited, exit_code: 143, started: 2026-01-01T00:00:10Z, finished: 2026-01-01T00:00:11Z, was_interrupted: true, requested_image: "x:1"}]
   waiting: {a: {reason: ""}}
   expect: {/phase: Running, /containerStatuses/0/state/terminated/exitCode: 143}
 
@@ -417,3 +417,49 @@
   observed:
     containers: [{id: s0, name: s, state: running}, {id: i0, name: i, state: exited, exit_code: 1}]
   expect: {/phase: Pending}
+
+- name: a pod that never restarts fails when its container is removed
+  pod:
+    metadata: {name: p}
+    spec: {restartPolicy: Never, initContainers: [{name: i}], containers: [{name: a}]}
+    status: {phase: Running, containerStatuses: [{name: a, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://a0", state: {running: {}}}]}
+  expect: {/phase: Failed, /containerStatuses/0/state/terminated/reason: ContainerStatusUnknown}
+
+- name: a removed container that will restart has an unknown last state
+  pod:
+    metadata: {name: p}
+    spec: {containers: [{name: a}]}
+    status: {containerStatuses: [{name: a, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://a0", state: {running: {}}}]}
+  expect: {/containerStatuses/0/lastState/terminated/exitCode: 137, /containerStatuses/0/restartCount: 1}
+
+- name: a pod that never restarts fails when the state of its init container is unknown
+  pod: &initializing
+    metadata: {name: p}
+    spec: {restartPolicy: Never, initContainers: [{name: i}], containers: [{name: a}]}
+    status: {initContainerStatuses: [{name: i, image: x, imageID: "", ready: false, restartCount: 0, containerID: "cri-o://i0", state: {running: {}}}]}
+  observed: {containers: [{id: i0, name: i, state: unknown}]}
+  expect: {/phase: Failed}
+
+- name: a removed init container has completed if a main container runs
+  pod: *initializing
+  observed: *running
+  expect: {/phase: Running, /initContainerStatuses/0/state/terminated/reason: Completed}
+
+- name: a pod is pending while its init container runs again after a reboot
+  pod: *init
+  observed: {containers: [{id: a0, name: a, state: exited, exit_code: 255}, {id: i1, name: i, state: running}]}
+  expect: {/phase: Pending}
+
+- name: a new phase clears the reason and the message
+  pod:
+    metadata: {name: p}
+    spec: {containers: [{name: a}]}
+    status: {phase: Pending, reason: NodeLost, message: old}
+  observed: *running
+  expect: {/reason: null, /message: null}
+
+- name: a finished pod has no pending resize
+  pod: *one
+  pending: {reason: Deferred, message: no room}
+  finished: true
+  expect: {condition PodResizePending: null}

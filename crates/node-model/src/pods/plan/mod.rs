@@ -4,6 +4,7 @@
 //!
 //! An instance is one run of a container: each restart creates a new container in the runtime.
 
+mod completion;
 mod restart_all;
 
 use super::observe::{ObservedContainer, ObservedPod, RuntimeState};
@@ -14,6 +15,7 @@ use k8s_openapi::api::core::v1::{self as core, ContainerStatus, Pod};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use completion::{has_init_failed, lost_exit_code};
 pub use restart_all::RemovedContainer;
 pub(super) use restart_all::find_restart_all_trigger;
 
@@ -175,15 +177,15 @@ impl PlanInput<'_> {
 pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
     let Some(spec) = &input.pod.spec else { return PodActions::default() };
     let phase = input.pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
-    let ended = matches!(phase, "Succeeded" | "Failed");
-    if input.pod.metadata.deletion_timestamp.is_some() || ended || input.terminating || is_completed(input, spec) {
+    let ended = matches!(phase, "Succeeded" | "Failed") || completion::is_completed(input.pod, spec, input.observed);
+    if input.pod.metadata.deletion_timestamp.is_some() || ended || input.terminating {
         return plan_termination(input, spec);
     }
     let mut plan = PodActions::default();
     let ready_sandbox = input.observed.sandbox.as_ref().filter(|s| s.ready);
     match (ready_sandbox, &input.observed.sandbox) {
         (Some(sandbox), _) if sandbox.has_stale_address => {
-            let reason = ": the pod's address is outside the node's pod CIDR";
+            let reason = if sandbox.ips.is_empty() { "" } else { ": the pod's address is outside the node's pod CIDR" };
             if !plan_container_stops(input, spec, reason, &mut plan) {
                 plan.actions.push(Action::StopSandbox(sandbox.id.clone()));
                 plan.actions.push(Action::CreateSandbox(sandbox.attempt + 1));
@@ -219,7 +221,7 @@ fn exit_code(c: &ObservedContainer) -> Option<i32> {
 }
 
 /// Returns true if a container that exited with this code should be restarted. The restart policy is ignored if the
-/// container's image has changed, or if all of the pod's containers are being restarted.
+/// container was stopped for a new image, or if all of the pod's containers are being restarted.
 pub(super) fn should_restart(
     pod: &Pod,
     observed: &ObservedPod,
@@ -233,32 +235,11 @@ pub(super) fn should_restart(
     } else {
         code
     };
-    matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(container)
+    matches!(container_type, ContainerType::Main | ContainerType::Sidecar)
+        && instance.was_interrupted
+        && instance.is_outdated(container)
         || spec::is_restartable(pod, container, container_type, code)
         || container_type != ContainerType::Ephemeral && restart_all::was_killed_for_restart(pod, observed, instance)
-}
-
-/// Returns the final instance of a container and its exit code. None if the container has not exited or will restart.
-fn final_instance<'a>(
-    input: &PlanInput<'a>,
-    container: &core::Container,
-    container_type: ContainerType,
-) -> Option<(&'a ObservedContainer, i32)> {
-    let latest = input.observed.latest(&container.name)?;
-    let code = exit_code(latest)?;
-    (!should_restart(input.pod, input.observed, container, container_type, latest, code)).then_some((latest, code))
-}
-
-/// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
-fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
-    let has_main_container_instance = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
-    let mut init =
-        spec::non_ephemeral_containers(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
-    let init_failed = !has_main_container_instance
-        && init.any(|(c, container_type)| final_instance(input, c, container_type).is_some_and(|(_, code)| code != 0));
-    init_failed
-        || (!spec.containers.is_empty()
-            && spec.containers.iter().all(|c| final_instance(input, c, ContainerType::Main).is_some()))
 }
 
 /// Returns the grace period of the pod's containers in seconds.
@@ -324,22 +305,25 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
 fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, plan: &mut PodActions) {
     let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|container| container.sandbox == sandbox);
-    // Exited init containers may already have been removed. If a main container exists, the init containers must have
-    // finished.
-    let initialized = spec.containers.iter().any(|container| latest_in_sandbox(&container.name).is_some());
-    // A main container that finished before its sandbox died must not run again.
-    let finished_instance = |container: &core::Container| {
-        final_instance(input, container, ContainerType::Main).map(|(instance, _)| instance)
-    };
+    // An init container or sidecar has had its turn if a later container exists, even if it has since been removed or
+    // has crashed.
+    let containers: Vec<_> = spec::non_ephemeral_containers(spec).collect();
+    let last_created = containers.iter().rposition(|(container, _)| latest_in_sandbox(&container.name).is_some());
     plan_garbage_collection(input, sandbox, plan);
     for container in
         spec::ephemeral_containers(spec).filter(|container| input.observed.latest(&container.name).is_none())
     {
         plan.actions.push(Action::StartContainer { name: container.name, attempt: 0, backoff_step: 0 });
     }
-    for (container, container_type) in spec::non_ephemeral_containers(spec) {
-        let latest = latest_in_sandbox(&container.name)
-            .or_else(|| finished_instance(container).filter(|_| container_type == ContainerType::Main));
+    for (index, (container, container_type)) in containers.into_iter().enumerate() {
+        // A main container that has finished does not run again, even in a new sandbox.
+        if container_type == ContainerType::Main
+            && completion::final_exit_code(input.pod, input.observed, container, container_type).is_some()
+        {
+            continue;
+        }
+        let latest = latest_in_sandbox(&container.name);
+        let initialized = last_created.is_some_and(|last| index < last);
         let can_continue = match container_type {
             ContainerType::Sidecar => initialized || latest.is_some_and(|l| input.flags.started.contains(&l.id)),
             ContainerType::Init => initialized || latest.is_some_and(|l| exit_code(l) == Some(0)),
