@@ -24,6 +24,9 @@ use tokio::time::Instant;
 /// same effect, because it looks for new containers once a second.
 pub(super) const MIN_UPTIME: Duration = Duration::from_secs(1);
 
+/// The number of attempts in one period at a probe that cannot be run.
+const MAX_ATTEMPTS: usize = 3;
+
 /// Runs the probes of a container.
 pub struct ProbeWorker {
     /// The container runtime.
@@ -42,6 +45,8 @@ pub struct ProbeWorker {
     pub involved_object: InvolvedObject,
     /// True if the container has just been started, and its postStart hook has yet to run.
     pub needs_post_start_hook: bool,
+    /// True if the container restarts after a failed liveness or startup probe.
+    pub will_restart: bool,
     /// The time at which the container started. The probes' initial delays count from here.
     pub started_at: Instant,
 }
@@ -103,8 +108,7 @@ impl ProbeWorker {
         if let Some(startup_probe) = container.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
             && !self.wait_for_startup(startup_probe).await
         {
-            let message = format!("Container {} failed startup probe, will be restarted", container.name);
-            return self.mark_unhealthy(message, startup_probe.termination_grace_period_seconds);
+            return self.fail_probe("startup", startup_probe);
         }
         self.update_flags(|flags, id| mark_started(container, &id, flags));
         tokio::join!(
@@ -196,7 +200,12 @@ impl ProbeWorker {
             if probe_type != "Readiness" && self.is_stopping() {
                 return;
             }
-            let result = self.run_probe(probe_type, probe).await;
+            let mut result = self.run_probe(probe_type, probe).await;
+            for _ in 1..MAX_ATTEMPTS {
+                if matches!(result, Err(HandlerError::Errored(_))) {
+                    result = self.run_probe(probe_type, probe).await;
+                }
+            }
             if std::mem::take(&mut is_early) && result.is_err() {
                 continue;
             }
@@ -258,7 +267,12 @@ impl ProbeWorker {
         let Some(probe) = probe else { return };
         let failure_threshold = threshold_or(probe.failure_threshold, 3);
         self.repeat_probe("Liveness", probe, |_, failures| failures >= failure_threshold).await;
-        let message = format!("Container {} failed liveness probe, will be restarted", self.target.container.name);
+        self.fail_probe("liveness", probe);
+    }
+
+    fn fail_probe(&self, probe_type: &str, probe: &Probe) {
+        let consequence = if self.will_restart { ", will be restarted" } else { "" };
+        let message = format!("Container {} failed {probe_type} probe{consequence}", self.target.container.name);
         self.mark_unhealthy(message, probe.termination_grace_period_seconds);
     }
 }
@@ -287,6 +301,7 @@ mod tests {
             metrics: Arc::default(),
             involved_object: InvolvedObject::default(),
             needs_post_start_hook: true,
+            will_restart: false,
             started_at: Instant::now(),
         };
         (worker, flags, notify)
@@ -470,7 +485,7 @@ mod tests {
         assert!(flags.lock().started.contains("c1"));
         fake.state.lock().exec_exit_code = 1;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert!(flags.lock().unhealthy["c1"].message.contains("liveness"));
+        assert_eq!(flags.lock().unhealthy["c1"].message, "Container a failed liveness probe");
         task.abort();
     }
 
@@ -500,5 +515,16 @@ mod tests {
             assert!(flags.lock().unhealthy.contains_key("c1"), "{field}");
             task.abort();
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_that_cannot_run_is_repeated_at_once() {
+        let fake = Arc::new(FakeRuntime::default());
+        fake.state.lock().failing_calls.insert("ExecSync", "OCI runtime exec failed".into());
+        let (worker, _, _) = probe_worker(&fake, json!({"name": "a", "readinessProbe": {"exec": {"command": ["x"]}}}));
+        let task = tokio::spawn(worker.run());
+        tokio::time::sleep(MIN_UPTIME * 2).await;
+        assert_eq!(fake.state.lock().calls.len(), 3);
+        task.abort();
     }
 }

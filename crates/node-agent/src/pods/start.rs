@@ -510,6 +510,7 @@ pub(super) fn start_probes(
         metrics: worker.context.probe_metrics.clone(),
         involved_object: worker.container_event_object(pod, name),
         needs_post_start_hook,
+        will_restart: spec::is_restartable(pod, &container, container_type, 1),
         started_at,
     };
     worker.probe_tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));
