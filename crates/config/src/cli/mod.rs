@@ -35,7 +35,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 pub use volume::{
     BackupArgs, ClaimArgs, DeleteBackupsArgs, NamespaceArgs, ResticEnvArgs, VolumeCommand, VolumeMoveArgs,
-    VolumePinArgs, VolumeRestoreArgs,
+    VolumeRestoreArgs,
 };
 
 /// A Kubernetes-compatible cluster in one binary.

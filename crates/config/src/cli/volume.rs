@@ -99,10 +99,10 @@ pub enum VolumeCommand {
         scope: NamespaceArgs,
     },
     /// Keep a backup until it is unpinned, whatever the retention
-    Pin(VolumePinArgs),
+    Pin(BackupArgs),
     /// Let the retention remove a pinned backup
     #[command(mut_arg("backup", |arg| arg.required(true).help("ID from `kybern volume backups`")))]
-    Unpin(VolumePinArgs),
+    Unpin(BackupArgs),
     /// Stop reporting the current notices about claims, such as a backup that has shrunk
     Acknowledge(ClaimArgs),
     /// Let the cluster restore volumes from the backups of another recovery key
@@ -164,20 +164,7 @@ pub struct VolumeRestoreArgs {
     pub scope: NamespaceArgs,
 }
 
-/// Flags of `kybern volume pin` and `unpin`.
-#[derive(Debug, Args)]
-pub struct VolumePinArgs {
-    /// Name of the claim
-    pub claim: String,
-    /// ID from `kybern volume backups` [default: the newest good backup]
-    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
-    pub backup: Option<String>,
-    /// The namespace.
-    #[command(flatten)]
-    pub scope: NamespaceArgs,
-}
-
-/// Selects the backup to read.
+/// Selects one backup of a claim.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// Name of the claim that was backed up

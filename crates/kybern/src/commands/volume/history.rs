@@ -5,12 +5,12 @@ use super::{namespace, query, send, tables};
 use anyhow::{Context, Result};
 use kybern_backup::snapshot::recovery_key;
 use kybern_backup::snapshot::secret::SnapshotSecret;
-use kybern_config::cli::{ClaimArgs, VolumePinArgs};
+use kybern_config::cli::{BackupArgs, ClaimArgs};
 use kybern_support::kubeconfig::KubeconfigPaths;
 use kybern_volume_api::request::{Claims, Request};
 use std::path::Path;
 
-pub(super) fn pin(args: &VolumePinArgs, is_pinned: bool) -> Result<()> {
+pub(super) fn pin(args: &BackupArgs, is_pinned: bool) -> Result<()> {
     let (claim, verb) = (&args.claim, if is_pinned { "pin" } else { "unpin" });
     let request = Request::Pin {
         namespace: namespace(&args.scope),
