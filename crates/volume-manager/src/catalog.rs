@@ -102,17 +102,12 @@ impl Catalog {
         Ok(Repository { storage, password: self.keys_of(id).password(id) })
     }
 
-    /// Returns the other clusters that may be using a repository now, given its lists.
-    pub(crate) fn other_writers<'a>(&self, lists: &'a [RepositoryInfo], now: Timestamp) -> Vec<&'a str> {
-        let own = lists.iter().find(|list| list.cluster == self.cluster);
-        let is_other = |list: &&RepositoryInfo| {
-            list.cluster != self.cluster && !precedes_upgrade(list, own) && idle_time(list, now) < LIVE_TIME
-        };
-        lists.iter().filter(is_other).map(|list| list.cluster.as_str()).collect()
-    }
-
+    /// Returns true if another cluster may be using a repository now, given its lists.
     pub(crate) fn is_shared(&self, lists: &[RepositoryInfo], now: Timestamp) -> bool {
-        !self.other_writers(lists, now).is_empty()
+        let own = lists.iter().find(|list| list.cluster == self.cluster);
+        lists.iter().any(|list| {
+            list.cluster != self.cluster && !precedes_upgrade(list, own) && idle_time(list, now) < LIVE_TIME
+        })
     }
 
     pub(crate) async fn save(&self, info: &RepositoryInfo) -> Result<()> {

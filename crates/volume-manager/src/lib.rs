@@ -13,6 +13,7 @@ mod cluster;
 mod jobs;
 mod keys;
 mod leader;
+mod lock;
 mod maintenance;
 mod metrics;
 mod pods;

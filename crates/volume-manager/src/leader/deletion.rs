@@ -4,8 +4,10 @@ use super::retention::awaited;
 use super::{Leader, upkeep};
 use crate::catalog::Catalog;
 use crate::choice::Wanted;
+use crate::lock::with_lock;
 use crate::repository::Access;
 use anyhow::{Context, Result, ensure};
+use futures::TryFutureExt;
 use kybern_volume_api::request::RepositoryInfo;
 use kybern_volume_api::volume::{Backup, RepositoryId, Volume};
 use std::io::ErrorKind;
@@ -94,6 +96,6 @@ pub(super) async fn free_space(
     }
     let total = |files: Vec<(String, u64)>| files.iter().map(|(_, size)| size).sum::<u64>();
     let before = total(repository.storage.list("data").await?);
-    leader.worker.free_space(&repository).await?;
+    with_lock(&leader.cluster, catalog, id, Box::pin(leader.worker.free_space(&repository).err_into())).await?;
     Ok(before.saturating_sub(total(repository.storage.list("data").await?)))
 }

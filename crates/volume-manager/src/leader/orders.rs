@@ -7,7 +7,6 @@ use super::tasks::{Task, Tasks, repository_slot};
 use super::{Leader, deletion, upkeep};
 use crate::cluster::Cluster;
 use crate::jobs::explain;
-use crate::repository::Access;
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
@@ -96,8 +95,8 @@ async fn expire(leader: Arc<Leader>, name: String) -> Result<Duration> {
 
 async fn verify(leader: &Leader, id: &RepositoryId) -> Result<String> {
     let catalog = leader.cluster.catalog().await?;
-    let (repository, lists, reads_all) = (catalog.open(id, Access::Full)?, catalog.history(id).await?, true);
-    let has_new_damage = upkeep::check(leader, &catalog, &repository, &lists, reads_all).await?;
+    let (lists, reads_all) = (catalog.history(id).await?, true);
+    let has_new_damage = upkeep::check(leader, &catalog, id, &lists, reads_all).await?;
     upkeep::report(leader, &catalog, id, has_new_damage).await?;
     let lists = catalog.history(id).await?;
     let backups = || lists.iter().flat_map(|list| &list.backups);

@@ -7,8 +7,10 @@ use super::retention::{is_abandoned, managed, outdated};
 use super::tasks::{Task, Tasks, repository_slot};
 use crate::catalog::Catalog;
 use crate::choice::{line_of, newest_first};
+use crate::lock::with_lock;
 use crate::repository::{Access, is_id};
 use anyhow::Result;
+use futures::TryFutureExt;
 use jiff::{SignedDuration, Timestamp};
 use kybern_backup::tiers::Retention;
 use kybern_volume_api::job::SavedSnapshot;
@@ -56,9 +58,8 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
     let (repository, mut lists) = (catalog.open(id, Access::Full)?, catalog.history(id).await?);
     let own = managed(cluster, &catalog, &lists).first().map(|&list| list.clone());
     let is_daily = own.as_ref().is_some_and(|own| is_check_due(own, now));
-    let has_turn = has_turn(&catalog.cluster, &catalog.other_writers(&lists, now), now);
-    if is_damaged || (has_turn && (is_daily || has_damage(&lists))) {
-        let has_new_damage = check(leader, &catalog, &repository, &lists, is_damaged).await?;
+    if is_damaged || is_daily || has_damage(&lists) {
+        let has_new_damage = check(leader, &catalog, id, &lists, is_damaged).await?;
         lists = catalog.history(id).await?;
         report(leader, &catalog, id, has_new_damage).await?;
     }
@@ -82,20 +83,14 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
         Err(error) if is_full(&error) => remove_outdated(leader, &catalog, own, retention).await?,
         result => result?,
     };
-    if exists && is_daily && has_turn && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
-        leader.worker.prune(&repository, PRUNE_GRACE).await?;
+    if exists && is_daily && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
+        with_lock(cluster, &catalog, id, Box::pin(leader.worker.prune(&repository, PRUNE_GRACE).err_into())).await?;
     }
     Ok(())
 }
 
 fn has_damage(lists: &[RepositoryInfo]) -> bool {
     lists.iter().flat_map(|list| &list.backups).any(|backup| backup.is_damaged)
-}
-
-/// Clusters that share a repository check and prune it on different days, with a free day in between.
-fn has_turn(own: &str, others: &[&str], now: Timestamp) -> bool {
-    let rank = others.iter().filter(|other| **other < own).count();
-    others.is_empty() || day_of(now) as usize % (2 * (others.len() + 1)) == 2 * rank
 }
 
 /// Applies the retention, and records the daily run in the list `own`. Returns false if the repository is gone.
@@ -171,6 +166,18 @@ async fn remove_outdated(
 
 /// Marks the backups that cannot be restored. Returns true if there are new ones among them.
 pub(super) async fn check(
+    leader: &Leader,
+    catalog: &Catalog,
+    id: &RepositoryId,
+    lists: &[RepositoryInfo],
+    reads_all: bool,
+) -> Result<bool> {
+    let repository = catalog.open(id, Access::Full)?;
+    let work = Box::pin(mark_damage(leader, catalog, &repository, lists, reads_all));
+    with_lock(&leader.cluster, catalog, id, work).await
+}
+
+async fn mark_damage(
     leader: &Leader,
     catalog: &Catalog,
     repository: &Repository,
@@ -259,15 +266,4 @@ async fn unlisted(leader: &Leader, repository: &Repository, lists: &[RepositoryI
 
 fn day_of(time: Timestamp) -> u32 {
     u32::try_from(time.as_second() / DAY.as_secs()).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn two_clusters_never_prune_on_the_same_or_adjacent_days() {
-        let turns = |own, other| [0, 1, 2, 3].map(|day| has_turn(own, &[other], Timestamp::UNIX_EPOCH + DAY * day));
-        assert_eq!([turns("a", "b"), turns("b", "a")], [[true, false, false, false], [false, false, true, false]]);
-    }
 }

@@ -2,13 +2,15 @@
 
 use super::lab::Lab;
 use super::{filled_from, lab_with_backup, on_first_node, repository};
-use crate::Catalog;
+use crate::leader::orders;
+use crate::lock::{LIFETIME, with_lock};
+use crate::{Catalog, Cluster};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kybern_api::feature_level;
 use kybern_json::json;
-use kybern_testkit::Builder;
+use kybern_testkit::{Builder, wait_until};
 use kybern_volume_api::history::{SCHEDULE, START_EMPTY};
-use kybern_volume_api::request::RepositoryInfo;
+use kybern_volume_api::request::{Order, RepositoryInfo};
 use kybern_volume_api::volume::{BACKUP, Backup, IF_NO_BACKUP, Source, Volume, annotation};
 use std::sync::Arc;
 
@@ -120,4 +122,36 @@ async fn a_released_volume_leaves_the_pods_of_a_later_claim_alone() {
     };
     let current = lab.wait("db", is_in_use).await;
     assert!(lab.cluster.consumers(&[Volume { claim_uid: "earlier".into(), ..current }]).is_empty());
+}
+
+#[tokio::test]
+async fn a_verify_is_refused_until_the_lock_of_another_cluster_is_released_or_expires() {
+    let (lab, id) = (Lab::new(Builder::default()).await, repository());
+    let catalog = lab.cluster.catalog().await.unwrap();
+    let other = Cluster::new(lab.cluster.api.clone(), lab.cluster.clock.clone(), None, "other", 0);
+    let list = RepositoryInfo { id: id.clone(), cluster: other.id.clone(), ..RepositoryInfo::default() };
+    catalog.save(&list).await.unwrap();
+    lab.start_leader();
+    let is_refused = async || {
+        let name = orders::submit(&lab.cluster, &Order::Verify(id.clone())).await.unwrap();
+        let result = wait_until("the order ends", async || {
+            orders::result(&lab.cluster, &name).await.unwrap().ok_or(json!(null))
+        });
+        result.await.is_err_and(|message| message.contains("another cluster"))
+    };
+    with_lock(&other, &catalog, &id, Box::pin(async { Ok(()) })).await.unwrap();
+    assert!(!is_refused().await);
+
+    let (started, has_started) = tokio::sync::oneshot::channel();
+    let prune = Box::pin(async {
+        started.send(()).unwrap();
+        std::future::pending::<anyhow::Result<()>>().await
+    });
+    tokio::select! {
+        result = with_lock(&other, &catalog, &id, prune) => panic!("the prune has ended: {result:?}"),
+        _ = has_started => {}
+    }
+    assert!(is_refused().await);
+    lab.server.clock.advance(LIFETIME);
+    assert!(!is_refused().await);
 }
