@@ -110,12 +110,17 @@ impl Worker {
     ///
     /// Like [`prune`](Self::prune), it fails while a damaged snapshot exists.
     pub async fn free_space(&self, repository: &Repository) -> Result<()> {
-        self.run::<()>(Job::DeleteUnused, repository, &()).await?;
+        self.delete_unused(repository).await?;
         match self.run(Job::Repack, repository, &()).await {
             // The new packs did not fit, and must not keep the space.
-            Err(error) if error.kind == crate::ErrorKind::Storage => self.run(Job::DeleteUnused, repository, &()).await,
+            Err(error) if error.kind == crate::ErrorKind::Storage => self.delete_unused(repository).await,
             result => result,
         }
+    }
+
+    /// Like [`free_space`](Self::free_space), but leaves the packs alone that are partly in use.
+    pub async fn delete_unused(&self, repository: &Repository) -> Result<()> {
+        self.run(Job::DeleteUnused, repository, &()).await
     }
 
     /// Checks the structure of all snapshots, and reads a share of the data. Altered files are moved to `damaged/` and

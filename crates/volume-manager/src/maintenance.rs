@@ -16,6 +16,10 @@ pub trait Maintenance: Send + Sync {
     async fn free_space(&self, repository: &Repository) -> Result<()> {
         self.prune(repository, Duration::ZERO).await
     }
+    /// See [`Worker::delete_unused`].
+    async fn delete_unused(&self, repository: &Repository) -> Result<()> {
+        self.free_space(repository).await
+    }
     /// See [`Worker::forget`], which starts no process.
     async fn forget(&self, repository: &Repository, ids: Vec<String>) -> Result<()> {
         Worker::forget(&Worker::default(), repository, ids).await
@@ -24,6 +28,10 @@ pub trait Maintenance: Send + Sync {
 
 #[async_trait::async_trait]
 impl Maintenance for Worker {
+    async fn delete_unused(&self, repository: &Repository) -> Result<()> {
+        Worker::delete_unused(self, repository).await
+    }
+
     async fn free_space(&self, repository: &Repository) -> Result<()> {
         Worker::free_space(self, repository).await
     }

@@ -5,14 +5,16 @@ cd "$(dirname "$0")/../../.."
 . tests/e2e/volumes/common.sh
 poll_interval=1 photos=$scratch/k3s/photos second=$scratch/second
 mkdir -p "$photos/cache" "$second"
-mount -t tmpfs -o size=16m none "$target"
-on_exit "umount --lazy $target"
+for directory in "$target" "$second"; do
+  mount -t tmpfs -o size=16m none "$directory"
+  on_exit "umount --lazy $directory"
+done
 start_cluster "${CLUSTER:-voltgt}" --servers 1 "--server-arg=--backup-target=$target" \
   "--server-arg=--backup-second-target=$second" --server-arg=--backup-second-upload-limit=4Mi
 on_failure 'kybern volume list -A'
 
 random_file() { head -c "$2" /dev/urandom >"$photos/$1"; } # NAME SIZE
-fill_target() { fails dd if=/dev/zero of="$target/filler" bs=4k oflag=append conv=notrunc status=none; }
+fill_target() { fails dd if=/dev/zero of="$1/filler" bs=4k oflag=append conv=notrunc status=none; } # DIRECTORY
 restored_photos() { diff --recursive --exclude cache --exclude log "$photos" "$(volume_field default "$1" path)"; } # CLAIM
 
 say "back up a volume of k3s under writes, without its cache"
@@ -36,18 +38,37 @@ say "free a full target"
 random_file film 2M
 with_film=$(kybern volume backup photos | grep -oP 'saved backup \K\w+')
 random_file film 1M
-fill_target
+fill_target "$target"
 refuses 'No space' kybern volume backup photos
 refuses 'nothing was changed' kybern volume delete-backups photos --backup "$with_film" <<<no
 prints 'freed 2 MiB' kybern volume delete-backups photos --backup "$with_film" --yes
 kybern volume backup photos
 eventually is_copy_of_target "$second"
 
-say "free it with a lower retention"
+say "free a full second target, whose other backups stay whole even if the new one does not fit"
+kybern snapshot key >"$scratch/recovery.key"
+random_file film 2M
+with_film=$(kybern volume backup photos | grep -oP 'saved backup \K\w+')
+eventually is_copy_of_target "$second"
+film_pack=$(find "$second" -path '*/data/*' -size +2M -size -2100k)
+fill_target "$second"
+random_file film 3M
+too_large=$(kybern volume backup photos | grep -oP 'saved backup \K\w+')
+eventually refuses 'No space' kybern status
+kybern volume delete-backups photos --backup "$with_film" --yes
+eventually test ! -e "${film_pack:?}"
+target=$second eventually restic default photos check --read-data
+kybern volume delete-backups photos --backup "$too_large" --yes
+random_file film 1M
+kybern volume backup photos
+eventually is_copy_of_target "$second"
+rm "$second/filler"
+
+say "free the first target with a lower retention"
 rm "$photos/film"
 kybern volume backup photos
 random_file film 500K
-fill_target
+fill_target "$target"
 dev update "--server-arg=--backup-target=$target" "--server-arg=--backup-second-target=$second" \
   --server-arg=--backup-retention=last=1
 eventually kybern volume backup photos

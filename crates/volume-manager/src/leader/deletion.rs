@@ -17,9 +17,10 @@ pub(super) fn is_full(error: &anyhow::Error) -> bool {
     matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// Some services refuse writes beyond a storage cap with status 403.
-fn is_refusal(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
+/// Like [`is_full`], but includes status 403, with which some services refuse writes beyond a storage cap.
+pub(super) fn may_be_full(error: &anyhow::Error) -> bool {
+    is_full(error)
+        || error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Deletes the backups with these IDs, and returns a message for the user. It is safe to repeat.
@@ -41,7 +42,7 @@ pub(super) async fn delete(leader: &Leader, id: &RepositoryId, ids: &[String]) -
     // On a full target, only the second attempt succeeds.
     unlist(leader, &catalog, &lists, ids)
         .await
-        .or_else(|error| if is_full(&error) || is_refusal(&error) { Ok(()) } else { Err(error) })?;
+        .or_else(|error| if may_be_full(&error) { Ok(()) } else { Err(error) })?;
     leader.worker.forget(&repository, ids.to_vec()).await?;
     let is_last = all.iter().all(|backup| ids.contains(&backup.snapshot.id));
     if is_last

@@ -3,7 +3,10 @@
 //! The copy is a valid target at every moment, because a file follows those that it refers to. Damage to the first
 //! target does not spread: each file is checked against its name, and none is removed unless the original is sound.
 
+mod full_target;
+
 use super::Leader;
+use super::deletion::may_be_full;
 use super::retention::GRACE;
 use super::tasks::{Task, Tasks};
 use crate::Maintenance;
@@ -76,6 +79,7 @@ async fn sweep(leader: Arc<Leader>) -> Result<Duration> {
 /// Removes the copy of a repository, unless it has other backups than the `deleted` ones.
 pub(super) async fn remove(second: &Catalog, id: &RepositoryId, deleted: &[String]) -> Result<()> {
     let lists = second.history(id).await?;
+    ensure!(lists.iter().all(|list| !list.is_unreadable), "its list of backups is damaged");
     ensure!(backups(&lists).all(|backup| deleted.contains(&backup.snapshot.id)), "it has other backups too");
     second.remove(id).await
 }
@@ -87,6 +91,11 @@ async fn run(leader: Arc<Leader>, id: RepositoryId) -> Result<Duration> {
     let result = copy(&first, &second, leader.worker.as_ref(), &id).await;
     if let Err(error) = &result {
         leader.note_damage(id.clone(), error);
+        if may_be_full(error)
+            && let Err(error) = full_target::free_space(&leader, &first, &second, &id).await
+        {
+            tracing::warn!(?id, "cannot free space in the second target: {error:#}");
+        }
     }
     let published = publish(&leader, Some(&id), result.as_ref().err().map(explain)).await;
     result.and(published).map(|()| Duration::ZERO).inspect_err(|_| leader.request_copy(&id))
@@ -136,27 +145,44 @@ async fn copy(first: &Catalog, second: &Catalog, worker: &dyn Maintenance, id: &
     for list in &lists {
         copy_list(second, list, &copied_lists).await?;
     }
-    let is_stored = |backup: &Backup| files[0].iter().any(|(path, _)| path.ends_with(&backup.snapshot.id));
-    let paths: BTreeSet<&String> = files.iter().flatten().map(|(path, _)| path).collect();
-    let surplus: Vec<&String> =
-        copied.iter().flatten().map(|(path, _)| path).filter(|path| !paths.contains(path)).collect();
-    if surplus.is_empty() || !backups(&lists).all(|backup| is_stored(backup) && !backup.is_damaged) {
-        return Ok(());
-    }
-    // This check fails as soon as it tries a repair, which is left to the upkeep.
-    let is_sound = worker.check(&from, Subset { index: 0, count: 0 }).await == Ok(CheckReport::default());
-    if is_sound && list(&from).await? == files {
+    let surplus = surplus(&files, &copied);
+    if !surplus.is_empty() && is_sound(worker, &from, &lists, &files).await? {
         tracing::info!(?id, files = surplus.len(), "removing files from the second target that no backup needs");
         for copy in &copied_lists {
             if lists.iter().all(|list| list.cluster != copy.cluster) {
                 second.remove_list(copy).await?;
             }
         }
-        for path in surplus {
+        for path in &surplus {
             to.storage.remove(path).await?;
         }
     }
     Ok(())
+}
+
+/// Returns the paths that only the copy has, in the order of [`FOLDERS`].
+fn surplus(files: &Listing, copied: &Listing) -> Vec<String> {
+    let paths: BTreeSet<&String> = files.iter().flatten().map(|(path, _)| path).collect();
+    copied.iter().flatten().map(|(path, _)| path).filter(|path| !paths.contains(path)).cloned().collect()
+}
+
+fn is_stored(backup: &Backup, files: &Listing) -> bool {
+    files[0].iter().any(|(path, _)| path.ends_with(&backup.snapshot.id))
+}
+
+/// Returns true if the original has all data of its backups, and still consists of these `files`.
+async fn is_sound(
+    worker: &dyn Maintenance,
+    original: &Repository,
+    lists: &[RepositoryInfo],
+    files: &Listing,
+) -> Result<bool> {
+    if !backups(lists).all(|backup| is_stored(backup, files) && !backup.is_damaged) {
+        return Ok(false);
+    }
+    // This check fails as soon as it tries a repair, which is left to the upkeep.
+    let report = worker.check(original, Subset { index: 0, count: 0 }).await;
+    Ok(report == Ok(CheckReport::default()) && list(original).await? == *files)
 }
 
 async fn list(repository: &Repository) -> Result<Listing> {
