@@ -17,6 +17,8 @@ use kybern_volume_api::volume::{Backup, RepositoryId, Volume};
 pub(super) const GRACE: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The limit for a claim's backups that are kept because it has shrunk. The earliest ones stay.
 const MAX_KEPT: usize = 10;
+/// The flaw of a backup that was found in its repository, but on no list.
+pub(super) const UNRECORDED: &str = "its result was not recorded";
 
 /// Keeps the backups whose data a new one lacks: because it has shrunk sharply, or because it follows a restore.
 pub(super) async fn protect_predecessors(
@@ -153,6 +155,8 @@ fn beyond<'a>(backups: &[&'a Backup], retention: Retention) -> Vec<&'a str> {
     let kept = [
         select(&|backup| Some(rank(backup)) == best),
         select(&|backup| Some(rank(backup)) == best || backup.is_damaged),
+        // The same goes for the loss of a list.
+        select(&|backup| Some(rank(backup)) == best || backup.snapshot.inconsistent.as_deref() == Some(UNRECORDED)),
     ]
     .concat();
     let older = backups.iter().skip(retention.last).map(|backup| &backup.snapshot.id);
@@ -166,12 +170,13 @@ mod tests {
 
     #[test]
     fn retention_keeps_the_newest_backups_and_good_ones_of_earlier_days() {
-        // Each word is a day, followed by g (good), s (skipped a file) or d (damaged).
+        // Each word is a day, followed by g (good), s (skipped a file), u (unrecorded) or d (damaged).
         for (history, removed) in [
             ("9g 8g 7g", "2"),
             ("9g 9g 9g 9g 8g 8g 7g", "2 3 5 6"),
             ("9s 8s 7s 1g", "2"),
             ("9d 8d 7d 6s", "2"),
+            ("9g 9g 9u 8u 7u", "2 4"),
             ("1g 9g 8g", "2"),
         ] {
             let backup = |(index, word): (usize, &str)| Backup {
@@ -179,6 +184,7 @@ mod tests {
                 snapshot: SavedSnapshot {
                     id: index.to_string(),
                     skipped: word.ends_with('s').into(),
+                    inconsistent: word.ends_with('u').then(|| UNRECORDED.into()),
                     ..SavedSnapshot::default()
                 },
                 is_damaged: word.ends_with('d'),

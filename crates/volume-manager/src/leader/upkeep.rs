@@ -3,7 +3,7 @@
 use super::Leader;
 use super::backup::{is_protected, show_backups};
 use super::deletion::{free_space, is_full};
-use super::retention::{is_abandoned, managed, outdated};
+use super::retention::{UNRECORDED, is_abandoned, managed, outdated};
 use super::tasks::{Task, Tasks, repository_slot};
 use crate::catalog::Catalog;
 use crate::choice::{line_of, newest_first};
@@ -255,7 +255,7 @@ async fn unlisted(leader: &Leader, repository: &Repository, lists: &[RepositoryI
         return Ok(Vec::new());
     }
     let to_backup = |Snapshot { id, time, files, bytes, .. }| {
-        let inconsistent = Some("its result was not recorded".to_owned());
+        let inconsistent = Some(UNRECORDED.to_owned());
         let snapshot = SavedSnapshot { id, files, bytes, inconsistent, ..SavedSnapshot::default() };
         let time = Timestamp::from_millisecond(time).unwrap_or_default().min(leader.cluster.clock.now());
         Backup { time, snapshot, ..Backup::default() }
