@@ -10,6 +10,7 @@ pub(crate) mod orders;
 pub(crate) mod retention;
 pub(crate) mod review;
 mod schedule;
+mod stranded;
 mod tasks;
 pub(crate) mod upkeep;
 
@@ -99,6 +100,7 @@ pub async fn run(
         let mut volumes: Vec<Volume> = informer.store().iter().filter_map(|item| item.extract().cloned()).collect();
         fill::start(&leader, &volumes, &mut tasks);
         moves::start(&leader, &volumes, &mut tasks);
+        stranded::start(&leader, &volumes, &mut tasks);
         orders::start(&leader, &orders, &mut tasks);
         mirror::start(&leader, &mut tasks);
         upkeep::start(&leader, &mut tasks);

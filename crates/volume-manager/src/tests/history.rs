@@ -5,7 +5,7 @@ use super::{filled_from, lab_with_backup, on_first_node, repository};
 use crate::leader::orders;
 use crate::lock::{LIFETIME, with_lock};
 use crate::{Catalog, Cluster};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kybern_api::feature_level;
 use kybern_json::json;
 use kybern_testkit::{Builder, wait_until};
@@ -154,4 +154,24 @@ async fn a_verify_is_refused_until_the_lock_of_another_cluster_is_released_or_ex
     assert!(is_refused().await);
     lab.server.clock.advance(LIFETIME);
     assert!(!is_refused().await);
+}
+
+#[tokio::test]
+async fn only_an_unused_volume_follows_the_restored_one_of_its_pod() {
+    let lab = lab_with_backup(Builder::default()).await;
+    for name in ["full", "new"] {
+        lab.add("shop", name, on_first_node()).await;
+        let mount = |claim: &str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": name, "uid": name, "controller": true});
+        let spec = json!({"containers": [{"name": "c", "image": "i"}], "volumes": [mount(name), mount("shared")]});
+        let pod = json!({"metadata": {"name": name, "ownerReferences": [owner]}, "spec": spec});
+        lab.cluster.create::<Pod>("shop", pod).await.unwrap();
+    }
+    lab.cluster.update("new", &|volume| volume.is_used = false).await.unwrap();
+    let restore = json!({"restore": {"namespace": "shop", "claim": "db", "toClaim": "shared", "node": "n1"}});
+    lab.ask("admin", restore).await.unwrap();
+    lab.wait("new", |volume| volume.node == "n1" && volume.moving.is_none()).await;
+    assert_eq!(lab.content(1, "new").unwrap(), "files of new");
+    lab.wait("full", |volume| volume.node == "n0" && volume.moving.is_none()).await;
 }

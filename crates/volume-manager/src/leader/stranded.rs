@@ -1,0 +1,70 @@
+//! Moves new volumes to the restored volume that their pod uses too.
+//!
+//! Until a restored volume has a node, the scheduler may spread its pods, and their new claims are provisioned there.
+
+use super::Leader;
+use super::tasks::{Task, Tasks};
+use crate::claims::is_ephemeral;
+use crate::cluster::Cluster;
+use anyhow::Result;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kybern_api::tree::text;
+use kybern_volume_api::volume::{MovePhase, Moving, Volume};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+pub(super) fn start(leader: &Arc<Leader>, volumes: &[Volume], tasks: &mut Tasks) {
+    let task = Task { name: "move stranded volumes".into(), slots: Vec::new(), max_backoff: MAX_BACKOFF };
+    if tasks.may_start(&task) && volumes.iter().any(|volume| plan(&leader.cluster, volume, volumes).is_some()) {
+        tasks.start(task, Box::pin(run(leader.clone())));
+    }
+}
+
+async fn run(leader: Arc<Leader>) -> Result<Duration> {
+    let all = leader.cluster.volumes().await?;
+    if let Some(moving) = all.iter().find_map(|volume| plan(&leader.cluster, volume, &all)) {
+        for volume in &all {
+            if moving.group.contains(&volume.name) {
+                leader.advance(volume, &|volume| volume.moving = Some(moving.clone())).await?;
+            }
+        }
+    }
+    Ok(INTERVAL)
+}
+
+/// Returns the move without which a volume's pods cannot start. A failed one is not repeated.
+fn plan(cluster: &Cluster, volume: &Volume, all: &[Volume]) -> Option<Moving> {
+    let is_idle = |volume: &Volume| volume.fill.is_none() && volume.moving.is_none();
+    let is_new = |volume: &Volume| !volume.is_used && is_idle(volume) && volume.status.move_error.is_none();
+    let is_lasting = |volume: &Volume| cluster.cached_claim(volume).is_some_and(|claim| !is_ephemeral(&claim));
+    let is_restored_elsewhere = |other: &Volume| {
+        other.namespace == volume.namespace && other.node != volume.node && other.is_used && other.lineage.fills > 0
+    };
+    if !is_new(volume) || !all.iter().any(is_restored_elsewhere) || !is_lasting(volume) {
+        return None;
+    }
+    let group = cluster.connected(volume, all, |other| other.node == volume.node && is_lasting(other));
+    let claims: BTreeSet<String> = cluster.consumers(&group).into_iter().flat_map(|pod| pod.claims).collect();
+    let mut others = Vec::<&Volume>::new();
+    for name in &claims {
+        let claim = cluster.cached::<PersistentVolumeClaim>(&volume.namespace, name)?;
+        match text(&claim, "spec.volumeName") {
+            _ if is_ephemeral(&claim) => {}
+            // Its volume may be about to appear beside this one.
+            "" => return None,
+            bound => others.extend(all.iter().find(|other| other.name == bound && other.node != volume.node)),
+        }
+    }
+    let (from, to, force) = (&volume.node, &others.iter().find(|other| is_restored_elsewhere(other))?.node, false);
+    let can_move = group.iter().all(is_new)
+        && others.iter().all(|other| is_idle(other) && other.node == *to)
+        && cluster.is_ready(from)
+        && cluster.is_ready(to)
+        && cluster.check_pods_can_follow(&group, to, force).is_ok();
+    let group = group.into_iter().map(|member| member.name).collect();
+    can_move.then(|| Moving { from: from.clone(), to: to.clone(), group, force, phase: MovePhase::Copying })
+}
