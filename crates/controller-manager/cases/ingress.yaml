@@ -33,7 +33,7 @@ cases:
     want: [{patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.2}]}}}}]
   - name: a class with addresses
     key: "addresses "
-    with: {IngressClass kybern: {metadata: {annotations: {kybern.io/addresses: 192.0.2.9}}}}
+    with: {IngressClass kybern: {metadata: {annotations: {kybern.io/addresses: 192.0.2.9}}, spec: {controller: kybern.io/confined-ingress}}}
     want: [{patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.9}]}}}}]
   - name: another controller's class is ignored
     key: "addresses "

@@ -85,7 +85,8 @@ fn explain_invalid_class(class: &Value) -> Option<Problem> {
 
 fn explain_refusal(state: &ClusterState, settings: &ProxyPolicy, tree: &Value) -> Option<Problem> {
     let ingress = Ingress::from_object(&to_object(tree)?).ok()?;
-    state.get("ingressclasses", "", &ingress.class).filter(|own| own["spec"]["controller"] == ingress::CONTROLLER)?;
+    let controller = state.get("ingressclasses", "", &ingress.class)?["spec"]["controller"].as_str()?;
+    [ingress::CONTROLLER, ingress::CONFINED_CONTROLLER].contains(&controller).then_some(())?;
     let restriction = ingress.annotation_problems.iter().find(|problem| problem.kind == ProblemKind::Restriction);
     let auth_url = ingress.settings.access.auth_url.as_ref().filter(|_| !state.unchecked.contains(PROXY_SETTINGS));
     let message = match restriction {

@@ -217,7 +217,7 @@ fn node_addresses(node: &Object) -> Vec<IpAddr> {
 /// Returns the addresses that a class names, even an invalid one. A typo must not open them to the other classes.
 fn reserved_addresses(class: &Object) -> Vec<IpAddr> {
     let tree = class.tree().unwrap_or_default();
-    let is_own = [api::CONTROLLER, api::TRAEFIK_CONTROLLER].contains(&text(&tree, "spec.controller"));
+    let is_own = api::CONTROLLERS.contains(&text(&tree, "spec.controller"));
     let addresses = tree["metadata"]["annotations"][api::ADDRESSES_ANNOTATION].as_str().filter(|_| is_own);
     addresses.unwrap_or_default().split(',').filter_map(|item| item.trim().parse().ok()).collect()
 }

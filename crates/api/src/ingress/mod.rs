@@ -49,6 +49,11 @@ use std::net::IpAddr;
 
 /// The controller name in IngressClasses that Kybern serves.
 pub const CONTROLLER: &str = "kybern.io/ingress";
+/// Replaces [`CONTROLLER`] in a class with [`ADDRESSES_ANNOTATION`]. Agents before 0.4.0 know neither this name nor the
+/// annotation, so they do not serve the class, rather than serve it on all addresses.
+pub const CONFINED_CONTROLLER: &str = "kybern.io/confined-ingress";
+/// The controller names of all classes that Kybern serves.
+pub const CONTROLLERS: [&str; 3] = [CONTROLLER, CONFINED_CONTROLLER, TRAEFIK_CONTROLLER];
 /// The IngressClass that exists in every new cluster.
 pub const DEFAULT_CLASS: &str = "kybern";
 /// The proxy's service account, in [`NAMESPACE`].
@@ -87,7 +92,7 @@ impl ServedClass {
     /// When the IngressClass is malformed or has an invalid annotation. No node serves such a class.
     pub fn from_object(object: &Object) -> Result<Option<Self>, String> {
         let view: ClassView = object.deserialize().map_err(|e| e.to_string())?;
-        if ![CONTROLLER, TRAEFIK_CONTROLLER].contains(&view.spec.controller.as_str()) {
+        if !CONTROLLERS.contains(&view.spec.controller.as_str()) {
             return Ok(None);
         }
         let annotations = view.metadata.annotations.unwrap_or_default();
@@ -96,6 +101,9 @@ impl ServedClass {
             None => Selector::everything(),
         };
         let addresses = annotations.get(ADDRESSES_ANNOTATION).map(|text| parse_addresses(text)).transpose()?;
+        if addresses.is_none() && view.spec.controller == CONFINED_CONTROLLER {
+            return Err(format!("the annotation {ADDRESSES_ANNOTATION} is missing"));
+        }
         let traefik =
             (view.spec.controller == TRAEFIK_CONTROLLER).then(|| TraefikClass::parse(&annotations)).transpose()?;
         Ok(Some(Self {
@@ -176,6 +184,7 @@ mod tests {
     #[test]
     fn node_selector_and_node_label_determine_where_a_class_is_served() {
         assert_eq!(ServedClass::from_object(&ingress_class("null", "k8s.io/ingress-nginx")), Ok(None));
+        assert!(ServedClass::from_object(&ingress_class("null", CONFINED_CONTROLLER)).is_err());
         let unrestricted = ServedClass::from_object(&ingress_class("null", CONTROLLER)).unwrap().unwrap();
         assert!(unrestricted.is_served_by(&node(&[])) && unrestricted.is_served_by(&node(&[(NODE_LABEL, "true")])));
         assert!(!unrestricted.is_served_by(&node(&[(NODE_LABEL, "false")])));
