@@ -105,6 +105,8 @@ pub struct Config {
     pub ingress: Option<kybern_ingress::Config>,
     /// The listen address of the kubelet's HTTPS API. None disables the API.
     pub kubelet_address: Option<SocketAddr>,
+    /// Present if the settings name no kubelet port. The agent then decides whether to listen on this address.
+    pub default_kubelet_address: Option<SocketAddr>,
     /// The flags that `/flagz` shows.
     pub flags: SharedFlags,
     /// The node's timeline.
@@ -160,6 +162,7 @@ impl Config {
             share_images: true,
             ingress: None,
             kubelet_address: None,
+            default_kubelet_address: None,
             flags: SharedFlags::default(),
             recorder: kybern_timeline::Recorder::default(),
             proxy_healthz_address: None,

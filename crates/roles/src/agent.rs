@@ -14,7 +14,7 @@ use kybern_config::lists::{check_key_and_value, check_node_label};
 use kybern_config::{AgentConfig, Component};
 use kybern_node_agent::agent::{Agent, ClusterNetwork, JoinConfig};
 use kybern_node_agent::cgroup::CgroupDriver;
-use kybern_node_agent::config::{Config, Paths, Taint};
+use kybern_node_agent::config::{Config, Taint};
 use kybern_node_agent::node::certificate::{CertificateStore, Credential};
 use kybern_node_agent::node::pressure::Thresholds;
 use kybern_node_images::pull_records::VerificationPolicy;
@@ -116,7 +116,7 @@ async fn update_settings(args: AgentArgs, mut reloader: Reloader, log_level: Log
 }
 
 async fn run_agent(
-    mut settings: AgentConfig,
+    settings: AgentConfig,
     flags: SharedFlags,
     upgrader: HostUpgrader,
     recorder: kybern_timeline::Recorder,
@@ -135,10 +135,6 @@ async fn run_agent(
         service_cidrs: settings.service_cidr,
         backend: Backend::default(),
     };
-    if settings.is_kubelet_port_unset {
-        let paths = Paths::new(&settings.data_dir, &settings.run_dir);
-        settings.kubelet_port = super::kubelet_port::choose_default(&paths, defaults::KUBELET_PORT)?;
-    }
     let mut config = node_agent_config(&settings)?;
     config.flags = flags;
     config.recorder = recorder;
@@ -190,6 +186,7 @@ fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     let wildcard: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
+    config.default_kubelet_address = settings.is_kubelet_port_unset.then(|| listen_address(defaults::KUBELET_PORT));
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
     if settings.disabled_components.contains(&Component::Ingress) {
         config.labels.insert(kybern_api::ingress::NODE_LABEL.into(), "false".into());

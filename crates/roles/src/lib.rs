@@ -14,7 +14,6 @@ pub mod external;
 mod join;
 pub mod join_tokens;
 mod key_encryption;
-mod kubelet_port;
 pub mod last_error;
 mod leader_tasks;
 mod live_settings;

@@ -266,7 +266,7 @@ pub struct AgentArgs {
     #[arg(long, help_heading = NETWORK)]
     #[arg(help = defaults::help("HTTPS port of the Ingress proxy", defaults::INGRESS_HTTPS_PORT))]
     pub ingress_https_port: Option<u16>,
-    /// Port of the kubelet's HTTPS API for metrics and logs; 0 turns it off [default: 10250, or 0 on nodes from before 0.4.0]
+    /// Port of the kubelet's HTTPS API for metrics and logs; 0 turns it off [default: 10250, or 0 in clusters from before 0.4.0]
     #[arg(long, help_heading = MONITORING)]
     pub kubelet_port: Option<u16>,
     /// Port of kube-proxy's health check for load balancers, usually 10256; without it, the check is off

@@ -11,7 +11,7 @@ use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::events::EventRecorder;
-use crate::kubelet_api::KubeletApi;
+use crate::kubelet_api::{KubeletApi, default_port};
 use crate::local_api::LocalApi;
 use crate::node::certificate::{self, CertificateStore, Credential};
 use crate::node::duplicate;
@@ -146,6 +146,7 @@ impl Agent {
             }
             return Err(refusal);
         }
+        default_port::mark_new_node(&self.config.paths())?;
         self.prepare_machine()?;
         let policies = self.resource_policies()?;
         let registries = Registries::load(&self.config.registries_file)?;
@@ -186,6 +187,7 @@ impl Agent {
         }
         self.serve_local_api(&api, &tasks);
         self.start_certificate_tasks(credential, &api, &node_tls, &tasks);
+        tasks.cancel.run_until_cancelled(default_port::apply(&mut self.config, &api)).await;
         let node_pods = self.pod_informer(&api, &tasks.cancel);
         let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
         let events = EventRecorder::start(writer, &self.config.name, self.clock.clone(), self.ids.clone());

@@ -8,6 +8,7 @@
 mod access;
 mod certificates;
 mod connections;
+pub(crate) mod default_port;
 mod request;
 #[cfg(test)]
 mod tests;
