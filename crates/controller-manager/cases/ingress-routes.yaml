@@ -22,4 +22,4 @@ cases:
     want: []
   - name: a refused route is reported
     key: "traefik "
-    want: [{event: 'Warning NotServed: it answers 403: Middleware "login" does not exist'}, {requeue: 1800}]
+    want: [{event: 'Warning NotServed: it answers 404: Middleware "login" does not exist'}, {requeue: 1800}]

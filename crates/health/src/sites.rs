@@ -159,10 +159,11 @@ mod tests {
         for (controller, middleware, expected) in [
             ("traefik.io/ingress-controller", json!({"plugin": {}}), ""),
             (ingress::TRAEFIK_CONTROLLER, json!({"headers": {}}), ""),
+            (ingress::TRAEFIK_CONTROLLER, json!({"compress": {}}), ""),
             (
                 ingress::TRAEFIK_CONTROLLER,
                 json!({"plugin": {}}),
-                r#"shop/r answers 403: Middleware "m": the type "plugin""#,
+                r#"shop/r answers 404: Middleware "m": the type "plugin""#,
             ),
             (ingress::TRAEFIK_CONTROLLER, json!({"chain": {"middlewares": [{"name": "m"}]}}), "circular chain"),
         ] {

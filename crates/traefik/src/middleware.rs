@@ -32,6 +32,8 @@ pub enum Middleware {
         max_request_bytes: Option<u64>,
     },
     Chain(Vec<String>),
+    /// Responses pass as they are, which every client accepts. The review reports this.
+    Compress,
     ForwardAuth(Box<ForwardAuth>),
     Headers(Box<Headers>),
     IpAllowList(Vec<IpNet>),
@@ -84,6 +86,7 @@ impl Middleware {
                 check_known(spec, "middlewares")?;
                 Ok(Self::Chain(items(spec, "middlewares", MAX_ITEMS)?.iter().map(reference).collect()))
             }
+            "compress" => Ok(Self::Compress),
             "forwardAuth" => forward_auth(spec),
             "headers" => Ok(Self::Headers(Box::new(Headers::parse(spec)?))),
             "ipAllowList" | "ipWhiteList" => {

@@ -4,7 +4,7 @@ use crate::catalog::find_port;
 use crate::fields::quoted;
 use crate::objects::{OLD_ROUTE, TCP_ROUTE, TLS_OPTION, TLS_STORE, UDP_ROUTE};
 use crate::site::class_of;
-use crate::{Catalog, Handler, INGRESS, Kind, Parsed, ROUTING_KINDS, Site};
+use crate::{Catalog, Destination, Handler, INGRESS, Kind, Middleware, Parsed, ROUTING_KINDS, Site};
 use kybern_api::ingress::gateway::CLAIMS_CONFIG_MAP;
 use kybern_api::ingress::{
     HOSTS_CONFIG_MAP, HostOwners, HostRecord, NAMESPACE, ProxyPolicy, RuleOwnership, Schemes, ServedClass,
@@ -142,11 +142,14 @@ impl<'a> Reviewer<'a> {
         }
         for handler in self.catalog.handlers(site, class) {
             self.check_hosts(site, &handler, class, &mut messages);
-            let upstreams = handler.destination.map(|own| own.upstreams).unwrap_or_else(|reason| {
-                messages.add(true, format!("answers 403: {reason}"));
-                Vec::new()
+            let destination = handler.destination.unwrap_or_else(|reason| {
+                messages.add(true, format!("answers 404: {reason}"));
+                Destination::default()
             });
-            for backend in upstreams.iter().map(|own| &own.backend) {
+            if destination.middlewares.iter().any(|(_, own)| matches!(**own, Middleware::Compress)) {
+                messages.add(false, "is served, but the proxy does not compress its responses".into());
+            }
+            for backend in destination.upstreams.iter().map(|own| &own.backend) {
                 if find_port(&self.catalog.service(namespace, &backend.service), &backend.port).is_none() {
                     let name = quoted(&backend.service);
                     messages.add(false, format!("answers 503: the Service {name} or its port does not exist"));

@@ -81,12 +81,16 @@ items:
       routes:
         - {match: "Host(`private.test`)", services: *web}
   - kind: IngressRoute
-    key: a/refused-routes
+    key: a/broken
     spec:
       routes:
         - {match: "Host(`refused.test`) && Path(`/loop`)", middlewares: [{name: loop}], services: *web}
         - {match: "Host(`refused.test`) && Path(`/missing`)", middlewares: [{name: missing}], services: *web}
-        - {match: "Host(`refused.test`) && Path(`/compress`)", middlewares: [{name: compress}], services: *web}
+  - kind: IngressRoute
+    key: a/compress
+    spec:
+      routes:
+        - {match: "Host(`compress.test`)", middlewares: [{name: compress}], services: *web}
   - kind: Ingress
     key: a/redirect
     annotations:

@@ -147,7 +147,7 @@ def compare(traefik: str, file: Path, number: int) -> Counter:
         pairs = {request: (before[request], after[request]) for request in own}
         # A request next to a site's paths may reach a refused site on the same host.
         different = [request for request in own if before[request] != after[request]]
-        is_neighbour = all(request.host in refused_hosts and after[request]["status"] == "403" for request in different)
+        is_neighbour = all(request.host in refused_hosts and after[request]["status"] == "404" for request in different)
         result = verdict(name, pairs, name in named or is_neighbour)
         is_unexpected = file.parent == HERE and result == NAMED and "/refused-" not in name
         counts["ARE REFUSED BY MISTAKE" if is_unexpected else result] += 1

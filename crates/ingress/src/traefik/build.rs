@@ -2,7 +2,6 @@
 
 use super::middlewares::Step;
 use super::{Entry, Router, Routers};
-use crate::access::NOT_APPLICABLE;
 use crate::metrics::RouteLabels;
 use crate::optional_watches::OptionalWatches;
 use crate::path::normalize_prefix;
@@ -20,6 +19,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
+/// Traefik gives the same status for a router that it cannot build, unless another one matches.
+const REFUSED: ErrorResponse = ErrorResponse::new(StatusCode::NOT_FOUND, "the route is not served; see its events");
 const NO_BACKEND: ErrorResponse = ErrorResponse::new(StatusCode::IM_A_TEAPOT, "the route has no backend");
 
 /// A site with its class.
@@ -139,7 +140,7 @@ fn router(site: &Site, handler: Handler<'_>, index: usize, resolver: &mut Resolv
         targets.push((sum, complete(Target { service: Some(service), ..Target::new(backend, upstream.settings) })));
     }
     if targets.is_empty() {
-        let failure = Some(if is_refused { NOT_APPLICABLE } else { NO_BACKEND });
+        let failure = Some(if is_refused { REFUSED } else { NO_BACKEND });
         let settings = Arc::new(Settings { ssl_redirect: false, ..Settings::default() });
         targets.push((1, complete(Target { failure, ..Target::new(Arc::default(), settings) })));
     }

@@ -118,7 +118,8 @@ impl Step {
             }
             Middleware::StripPrefix(prefixes) => strip_prefix(prefixes, request)?,
             // The target's settings limit the body, and the members of a chain are steps of their own.
-            Middleware::Buffering { .. } | Middleware::Chain(_) | Middleware::IpAllowList(_) => {}
+            Middleware::Buffering { .. } | Middleware::Chain(_) | Middleware::Compress | Middleware::IpAllowList(_) => {
+            }
         }
         Ok(None)
     }
