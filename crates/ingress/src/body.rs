@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -54,9 +54,9 @@ impl BodyState {
     }
 }
 
-/// A request body that is shared between the attempts to send the request.
+/// A request body that is shared between the attempts to send the request. An empty one needs no state.
 #[derive(Clone)]
-pub(crate) struct SharedBody(Arc<Mutex<BodyState>>);
+pub(crate) struct SharedBody(Option<Arc<Mutex<BodyState>>>);
 
 impl From<Bytes> for SharedBody {
     fn from(bytes: Bytes) -> Self {
@@ -69,6 +69,9 @@ impl SharedBody {
         Self::with_source(Either::Left(body), limit)
     }
     fn with_source(body: Either<Incoming, Full<Bytes>>, limit: Option<u64>) -> Self {
+        if body.is_end_stream() {
+            return Self(None);
+        }
         let state = BodyState {
             body,
             remaining: limit,
@@ -79,31 +82,37 @@ impl SharedBody {
             copied: Vec::new(),
             copy_receivers: Vec::new(),
         };
-        Self(Arc::new(Mutex::new(state)))
+        Self(Some(Arc::new(Mutex::new(state))))
+    }
+    fn state(&self) -> Option<MutexGuard<'_, BodyState>> {
+        self.0.as_deref().map(Mutex::lock)
     }
     /// Returns the whole body once it has been sent, unless it is too large. Must be called before it is read.
     pub(crate) fn copy(&self) -> oneshot::Receiver<Bytes> {
-        let ((sender, receiver), mut state) = (oneshot::channel(), self.0.lock());
+        let (sender, receiver) = oneshot::channel();
+        let Some(mut state) = self.state() else {
+            _ = sender.send(Bytes::new());
+            return receiver;
+        };
         state.copy_receivers.push(sender);
         state.record(&[]);
         receiver
     }
     /// Returns true if another attempt can still send the whole body.
     pub(crate) fn is_replayable(&self) -> bool {
-        !self.0.lock().has_been_read
+        self.state().is_none_or(|state| !state.has_been_read)
     }
     /// Returns true if the whole body has been sent.
     pub(crate) fn is_sent(&self) -> bool {
-        let state = self.0.lock();
-        state.has_ended || state.body.is_end_stream()
+        self.state().is_none_or(|state| state.has_ended || state.body.is_end_stream())
     }
     /// Returns true if the body exceeded its size limit.
     pub(crate) fn is_too_large(&self) -> bool {
-        self.0.lock().too_large
+        self.state().is_some_and(|state| state.too_large)
     }
     /// Returns true if a part of the body was sent since the last call.
     pub(crate) fn take_progress(&self) -> bool {
-        std::mem::take(&mut self.0.lock().made_progress)
+        self.state().is_some_and(|mut state| std::mem::take(&mut state.made_progress))
     }
 }
 
@@ -112,7 +121,7 @@ impl Body for SharedBody {
     type Error = Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let mut state = self.0.lock();
+        let Some(mut state) = self.state() else { return Poll::Ready(None) };
         let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else {
             state.has_ended = true;
             state.record(&[]);
@@ -133,9 +142,9 @@ impl Body for SharedBody {
         Poll::Ready(Some(Ok(frame)))
     }
     fn is_end_stream(&self) -> bool {
-        self.0.lock().body.is_end_stream()
+        self.state().is_none_or(|state| state.body.is_end_stream())
     }
     fn size_hint(&self) -> SizeHint {
-        self.0.lock().body.size_hint()
+        self.state().map_or(SizeHint::with_exact(0), |state| state.body.size_hint())
     }
 }

@@ -10,6 +10,7 @@ use crate::early_response::DelayedErrors;
 use crate::forward::SendError;
 use crate::http_server::MAX_HEADERS;
 use crate::http2::StreamToken;
+use crate::workers::WorkerId;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
@@ -98,10 +99,15 @@ impl Http1Pool {
         }
     }
 
-    /// Takes the most recently used connection that is still open, so that surplus connections expire.
+    /// Takes this worker's most recently used connection that is still open, so that surplus connections expire.
     fn take(&self, key: PoolKey) -> Option<Connection> {
+        let worker = WorkerId::current();
         loop {
-            let (mut connection, _) = self.idle.lock().get_mut(&key)?.pop()?;
+            let mut idle = self.idle.lock();
+            let connections = idle.get_mut(&key)?;
+            let index = connections.iter().rposition(|(connection, _)| connection.worker == worker)?;
+            let (mut connection, _) = connections.remove(index);
+            drop(idle);
             connection.advance();
             if connection.is_idle() {
                 return Some(connection);
@@ -109,7 +115,7 @@ impl Http1Pool {
         }
     }
 
-    /// Keeps a connection for reuse, unless it is closed or the endpoint has enough idle connections.
+    /// Keeps a connection for reuse, unless it is closed. At the limit, it replaces the oldest one of any worker.
     fn put(self: &Arc<Self>, key: PoolKey, connection: Connection) {
         if !connection.is_idle() {
             return;
@@ -117,9 +123,8 @@ impl Http1Pool {
         let mut idle = self.idle.lock();
         let needs_sweep_task = idle.is_empty();
         let connections = idle.entry(key).or_default();
-        if connections.len() < MAX_IDLE_CONNECTIONS {
-            connections.push((connection, Instant::now()));
-        }
+        let _oldest = (connections.len() >= MAX_IDLE_CONNECTIONS).then(|| connections.remove(0));
+        connections.push((connection, Instant::now()));
         drop(idle);
         if needs_sweep_task {
             spawn(self.clone().sweep_until_empty());
@@ -168,6 +173,8 @@ struct Connection {
     relay: Arc<WakeRelay>,
     /// The waker of `relay`.
     waker: Waker,
+    /// The worker whose runtime waits for the socket.
+    worker: WorkerId,
 }
 
 impl Connection {
@@ -180,7 +187,7 @@ impl Connection {
             builder.handshake(TokioIo::new(DelayedErrors::new(stream))).await.map_err(SendError::Handshake)?;
         let io: IoFuture = Box::pin(io.with_upgrades());
         let relay = Arc::new(WakeRelay(Mutex::new(WakeState::Woken)));
-        Ok(Self { sender, io: Some(io), waker: Waker::from(relay.clone()), relay })
+        Ok(Self { sender, io: Some(io), waker: Waker::from(relay.clone()), relay, worker: WorkerId::current() })
     }
 
     /// Returns true if the connection can take a request.

@@ -8,6 +8,7 @@ use crate::backend_tls::{Dialer, PoolKey};
 use crate::body::SharedBody;
 use crate::forward::SendError;
 use crate::http1::{IDLE_TIMEOUT, MAX_RESPONSE_HEADER_BYTES, UpstreamBody};
+use crate::workers::WorkerId;
 use http::{Request, Response};
 use hyper::client::conn::http2::{self, Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -47,6 +48,7 @@ struct Connection {
     dispatcher: Weak<Mutex<Dispatcher>>,
     token: StreamToken,
     used_at: Instant,
+    worker: WorkerId,
 }
 
 impl Connection {
@@ -107,10 +109,12 @@ impl Http2Pool {
         }
     }
 
-    /// Uses the oldest connection that has room, so that surplus connections expire.
+    /// Uses this worker's oldest connection that has room, so that surplus connections expire.
     fn reserve_stream(&self, key: PoolKey) -> Option<(SendRequest<SharedBody>, StreamToken)> {
         let mut connections = self.connections.lock();
-        let connection = connections.get_mut(&key)?.iter_mut().find(|connection| connection.has_room())?;
+        let mut own =
+            connections.get_mut(&key)?.iter_mut().filter(|connection| connection.worker == WorkerId::current());
+        let connection = own.find(|connection| connection.has_room())?;
         connection.used_at = Instant::now();
         Some((connection.sender.clone(), connection.token.clone()))
     }
@@ -134,6 +138,7 @@ impl Http2Pool {
             dispatcher: Arc::downgrade(&dispatcher),
             token: token.clone(),
             used_at: Instant::now(),
+            worker: WorkerId::current(),
         });
         tokio::spawn(
             self.cancel.clone().run_until_cancelled_owned(self.clone().dispatch(dialer.pool_key(), dispatcher)),

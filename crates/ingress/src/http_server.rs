@@ -1,5 +1,6 @@
 //! Serves HTTP/1.1 or HTTP/2 on a client's connection, and ends the connection without losing a response.
 
+use crate::cancellation::Cancellation;
 use crate::early_response::linger;
 use crate::headers::ClientInfo;
 use crate::proxy::{Proxy, ResponseBody};
@@ -73,8 +74,8 @@ impl HttpServer {
     }
 
     pub(crate) async fn serve_http1(self: Arc<Self>, stream: impl ClientStream) -> io::Result<()> {
-        let ((reader, writer), body_length) = (tokio::io::split(stream), BodyLength::default());
-        let stream = tokio::io::join(QueryEscaper::new(reader, body_length.clone()), writer);
+        let body_length = BodyLength::default();
+        let stream = QueryEscaper::new(stream, body_length.clone());
         let server = self.clone();
         let service = service_fn(move |request: Request<Incoming>| {
             *body_length.lock() =
@@ -93,7 +94,7 @@ impl HttpServer {
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
         builder.max_headers(MAX_HEADERS).preserve_header_case(true);
         let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
-        let Some(result) = self.cancel.run_until_cancelled(&mut connection).await else {
+        let Some(result) = Cancellation::of(&self.cancel).run(&mut connection).await else {
             Pin::new(&mut connection).graceful_shutdown();
             return timeout(DRAIN_TIMEOUT, connection).await?.map_err(io::Error::other);
         };

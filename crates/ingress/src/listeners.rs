@@ -1,5 +1,6 @@
 //! The listeners: accept connections, handle TLS, and pass them to a tunnel or to the HTTP server.
 
+use crate::cancellation::Cancellation;
 use crate::headers::ClientInfo;
 use crate::http_server::{HEADER_TIMEOUT, HttpServer};
 use crate::proxy::{ClientConnection, Proxy};
@@ -113,15 +114,12 @@ impl Listener {
             let (cancel, handover, slot) =
                 (cancel.child_token(), sockets.handover.child_token(), slots.admit(peer.ip()));
             let server = ConnectionServer { proxy: proxy.clone(), tls: tls.clone(), role, slot, cancel, handover };
-            tracker.spawn(async move {
-                let evicted = server.slot.evicted.clone();
-                // Without the box, the task would reserve space for the future twice.
-                if let Some(Err(e)) =
-                    evicted.run_until_cancelled(Box::pin(server.handle_connection(stream, peer))).await
-                {
+            sockets.workers.least_busy().spawn(tracker.track_future(async move {
+                let eviction = Cancellation::of(&server.slot.evicted);
+                if let Some(Err(e)) = eviction.run(Box::pin(server.handle_connection(stream, peer))).await {
                     tracing::debug!(%peer, "a connection failed: {e}");
                 }
-            });
+            }));
         }
         drop((socket, shared));
         tracker.close();
@@ -129,9 +127,10 @@ impl Listener {
     }
 }
 
-async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+/// Returns the next connection, which belongs to no runtime yet.
+async fn accept(listener: &TcpListener) -> (std::net::TcpStream, SocketAddr) {
     loop {
-        match listener.accept().await {
+        match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok(accepted) => return accepted,
             Err(e) => tracing::debug!("cannot accept a connection: {e}"),
         }
@@ -165,7 +164,8 @@ impl ConnectionServer {
         tokio::time::timeout(HANDSHAKE_TIMEOUT, self.unless_stopped(step)).await?
     }
 
-    async fn handle_connection(self, mut stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
+    async fn handle_connection(self, stream: std::net::TcpStream, peer: SocketAddr) -> io::Result<()> {
+        let mut stream = TcpStream::from_std(stream)?;
         configure_stream(&stream)?;
         SockRef::from(&stream)
             .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL))?;

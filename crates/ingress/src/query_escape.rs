@@ -6,11 +6,11 @@
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The length of the body of the request that hyper has just parsed, if another request can follow it.
 pub(crate) type BodyLength = Arc<Mutex<Option<u64>>>;
@@ -50,7 +50,14 @@ impl Position {
             *self = Self::in_body(remaining - count);
             return count as usize;
         }
-        for (index, &byte) in data.iter().enumerate() {
+        let mut next = 0;
+        while next < data.len() {
+            if matches!(self, Self::Header) {
+                let Some(distance) = memchr::memchr(b'\n', &data[next..]) else { break };
+                next += distance;
+            }
+            let (index, byte) = (next, data[next]);
+            next += 1;
             *self = match (*self, byte) {
                 (Self::AfterHeaders, _) => return index,
                 (Self::Path | Self::Query, _) if self.needs_escape(data, index) => return index,
@@ -72,7 +79,7 @@ impl Position {
     }
 }
 
-/// Reads requests, and escapes their queries.
+/// Reads requests, and escapes their queries. Writes pass through.
 pub(crate) struct QueryEscaper<R> {
     reader: R,
     position: Position,
@@ -122,6 +129,28 @@ impl<R: AsyncRead + Unpin> AsyncRead for QueryEscaper<R> {
         }
         this.pass_held_back(buf);
         Poll::Ready(Ok(()))
+    }
+}
+
+impl<R: AsyncWrite + Unpin> AsyncWrite for QueryEscaper<R> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.reader).poll_write(cx, buf)
+    }
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.reader).poll_write_vectored(cx, bufs)
+    }
+    fn is_write_vectored(&self) -> bool {
+        self.reader.is_write_vectored()
+    }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_flush(cx)
+    }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_shutdown(cx)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The origin of the proxy's listening sockets, and their handover to the next process.
 
 use crate::slots::SharedSlots;
+use crate::workers::Workers;
 use socket2::{Domain, SockRef, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
@@ -33,6 +34,8 @@ pub struct Sockets {
     pub handover: CancellationToken,
     /// Tracks the open sockets and connections.
     pub in_use: TaskTracker,
+    /// The threads that serve TCP connections.
+    pub workers: Workers,
 }
 
 impl Default for Sockets {
@@ -44,6 +47,7 @@ impl Default for Sockets {
             ready: CancellationToken::new(),
             handover: CancellationToken::new(),
             in_use: TaskTracker::new(),
+            workers: Workers::default(),
         }
     }
 }

@@ -23,7 +23,7 @@ fn run() -> Result<()> {
     }
     let daemon = Daemon::start().context("cannot start a node daemon")?;
     kybern_authn::tls::provider().as_ref().clone().install_default().ok();
-    let (runtime, log_level) = (AsyncRuntime::multi_thread(daemon.threads)?, telemetry.log_level.clone());
+    let (runtime, log_level) = (AsyncRuntime::multi_thread(Daemon::THREADS)?, telemetry.log_level.clone());
     let run = daemon.run(Box::new(move |is_debug| log_level.set_debug(is_debug)));
     let result = runtime.block_on(kybern_supervise::catch_panic("node-daemon", run));
     // A name lookup must not delay the exit.

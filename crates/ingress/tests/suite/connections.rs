@@ -2,6 +2,7 @@
 
 use crate::support::{LOOPBACK, TestProxy, get, ingress, post, send};
 use kybern_ingress::backend::Protocol::Http1;
+use kybern_ingress::{Sockets, Workers};
 use kybern_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -165,5 +166,25 @@ async fn slow_clients_delay_nobody_and_are_disconnected() {
     for (index, mut client) in slow_clients.into_iter().enumerate() {
         let day = std::time::Duration::from_secs(86_400);
         assert!(tokio::time::timeout(day, client.read_to_end(&mut Vec::new())).await.is_ok(), "client {index}");
+    }
+}
+
+#[tokio::test]
+async fn each_worker_reuses_its_own_connection() {
+    let backend = TcpListener::bind(LOOPBACK).await.unwrap();
+    let (ingresses, endpoints) = ([ingress(Value::Null, &[("/", "web")])], [backend.local_addr().unwrap()]);
+    let sockets = Sockets { workers: Workers::start(2).unwrap(), ..Sockets::default() };
+    let proxy = TestProxy::start_with(&ingresses, &[("web", &endpoints, Http1)], sockets).await;
+    let mut pairs = [open(&proxy, &backend, GET).await, open(&proxy, &backend, GET).await];
+    for (client, upstream) in &mut pairs {
+        respond(upstream, OK).await;
+        read_until(client, "\r\n\r\nok").await;
+    }
+    // The second connection is the most recently used one.
+    let [(client, own), (_, other)] = &mut pairs;
+    write(client, GET).await;
+    tokio::select! {
+        _ = respond(own, OK) => {}
+        _ = respond(other, OK) => panic!("the request has used the other worker's connection"),
     }
 }

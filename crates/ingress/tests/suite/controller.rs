@@ -49,7 +49,7 @@ pub fn start_proxy(
             services: watch_all("services"),
             slices: watch_all("endpointslices"),
         },
-        sockets: Default::default(),
+        sockets: kybern_ingress::Sockets { workers: kybern_ingress::Workers::start(2).unwrap(), ..Default::default() },
         provider: provider(),
         metrics: Arc::default(),
         endpoint_filter,

@@ -75,6 +75,7 @@ impl Control {
             if has_debug_logs.replace(probe.has_debug_logs) != Some(probe.has_debug_logs) {
                 (self.set_debug_logs)(probe.has_debug_logs);
             }
+            self.sockets.workers.ping().await;
             let panics: u64 = kybern_supervise::panic_counts().values().sum();
             let new_panics = panics.saturating_sub(self.reported_panics.swap(panics, Ordering::Relaxed));
             let is_ready = self.sockets.ready.is_cancelled();

@@ -10,7 +10,7 @@ use client::AgentClient;
 use control::Control;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::transport::Resource;
-use kybern_ingress::{Config, Ingress, Sockets, Sources};
+use kybern_ingress::{Config, Ingress, Sockets, Sources, Workers};
 use kybern_node_network::dns::{DnsInformers, DnsServer, Upstream};
 use socket2::Type;
 use std::collections::HashMap;
@@ -40,11 +40,14 @@ pub struct Daemon {
     settings: Settings,
     listener: UnixListener,
     file_limit: u64,
-    /// The number of worker threads that the daemon's runtime should have.
-    pub threads: usize,
+    /// The number of threads that serve the proxy's clients.
+    workers: usize,
 }
 
 impl Daemon {
+    /// The number of threads that the daemon's runtime should have. The proxy accepts clients while it builds routes.
+    pub const THREADS: usize = 2;
+
     /// Reads the settings, and confines this process. It must have no open files or threads of its own.
     ///
     /// # Errors
@@ -52,9 +55,9 @@ impl Daemon {
     pub fn start() -> io::Result<Self> {
         let identity = std::env::var(IDENTITY_VARIABLE).map_err(|_| io::Error::other("only an agent can start it"))?;
         let Identity { settings, .. } = kybern_json::from_str(&identity)?;
-        let (user, max_threads) =
-            if matches!(settings, Settings::Dns { .. }) { (DNS_USER, 2) } else { (INGRESS_USER, 8) };
-        let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, max_threads);
+        let cpus = std::thread::available_parallelism().map_or(2, usize::from);
+        let (user, workers) =
+            if matches!(settings, Settings::Dns { .. }) { (DNS_USER, 0) } else { (INGRESS_USER, cpus.clamp(2, 8)) };
         sandbox::detach()?;
         let (file_limit, socket) = (sandbox::raise_file_limit()?, control_socket_name(std::process::id()));
         // An earlier process may have had the same ID.
@@ -64,7 +67,7 @@ impl Daemon {
         sandbox::confine(user).map_err(|error| {
             io::Error::other(format!("cannot drop privileges: {error}; the agent needs SYS_CHROOT, SETUID and SETGID"))
         })?;
-        Ok(Self { identity, settings, listener, file_limit, threads })
+        Ok(Self { identity, settings, listener, file_limit, workers })
     }
 
     /// Serves until the process has drained. `set_debug_logs` follows the agent's log level.
@@ -73,6 +76,7 @@ impl Daemon {
     /// If the daemon cannot continue, and must be restarted.
     pub async fn run(self, set_debug_logs: Box<dyn Fn(bool) + Send + Sync>) -> io::Result<()> {
         let (client, mut sockets) = (AgentClient::new(AGENT_SOCKET.into()), Sockets::default());
+        sockets.workers = Workers::start(self.workers)?;
         let opener = client.clone();
         sockets.open = Arc::new(move |address, kind| {
             Box::pin(opener.clone().listen(Port { address, is_udp: kind == Type::DGRAM }))
