@@ -1,9 +1,10 @@
 //! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and, in the same run, the machine's raw speed.
-//! There are no assertions: compare each result with the target or baseline that is printed next to it.
+//! Times are never asserted: compare each result with the target or baseline that is printed next to it.
 
 mod churn;
 pub mod cluster;
 mod control_plane;
+mod counts;
 mod distant_target;
 mod envtest;
 mod etcd;
@@ -15,6 +16,7 @@ mod load;
 mod machine_limits;
 mod network;
 mod node;
+mod node_traffic;
 mod overload;
 mod pods;
 mod rollout;
@@ -30,6 +32,7 @@ pub mod workload;
 
 use anyhow::{Context, Result};
 pub use churn::ChurnOptions;
+pub use counts::{CountOptions, run as count};
 use kybern_harness::client::ApiClient;
 use kybern_harness::{csi_driver, process};
 use std::path::PathBuf;
@@ -47,6 +50,8 @@ pub enum Case {
     Api,
     /// Only the last part of `api`: the CPU time per request of a single server
     Cpu,
+    /// Instructions and system calls per request, watch event and DNS query; needs valgrind
+    Counts,
     /// Only the lists and watches of `api`
     Reads,
     /// The idle cluster of `api`, measured for five minutes after a wait of four minutes
@@ -63,6 +68,8 @@ pub enum Case {
     Network,
     /// Only the last part of `network`: Gateways, compared with nginx and Traefik
     Gateway,
+    /// Only the comparison with nginx of `gateway`
+    Proxy,
     /// Ten times as many clients as the API has capacity for, and the effect on node Leases and leader election
     Overload,
     /// CPU time and memory for the most expensive requests of the maximum size
@@ -79,7 +86,7 @@ pub enum Case {
     Envtest,
     /// Backups and restores of volumes, compared with restic, and the pauses for a backup and a move
     Volumes,
-    /// The workload that `cargo xtask optimize --pgo` trains on: a short run of most of the other cases
+    /// The workload that `cargo xtask optimize --pgo` trains on
     Training,
 }
 
@@ -195,6 +202,14 @@ pub fn gateway(traefik: Option<PathBuf>) -> Result<()> {
     runtime()?.block_on(network::gateway::run(traefik.as_deref()))
 }
 
+/// Compares the proxy's rate of requests with that of nginx.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn proxy() -> Result<()> {
+    runtime()?.block_on(network::gateway::compare_with_nginx())
+}
+
 /// Measures three servers with many simulated nodes. `pods` is the number of pods that are already running when the
 /// measurements start.
 ///
@@ -256,7 +271,7 @@ pub fn extend(seconds: u64) -> Result<()> {
 }
 
 /// Compares the store on three servers with a three-member etcd cluster, alternating between them. `seconds` is the
-/// duration of each load test, which is split into five runs.
+/// duration of each of the five runs of a load test.
 ///
 /// # Errors
 /// Fails if the cluster or etcd cannot be started, or a request is rejected.
@@ -266,8 +281,8 @@ pub fn store(seconds: u64) -> Result<()> {
     runtime()?.block_on(store::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Compares Kybern with kube-apiserver, alternating between them. `seconds` is the duration of each load test,
-/// which is split into five runs.
+/// Compares Kybern with kube-apiserver, alternating between them. `seconds` is the duration of each of the five
+/// runs of a load test.
 ///
 /// # Errors
 /// Fails if one of the programs cannot be started, or a request is rejected.

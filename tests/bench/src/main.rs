@@ -40,10 +40,12 @@ struct Cli {
     servers: u8,
     #[command(flatten)]
     churn: bench::ChurnOptions,
+    #[command(flatten)]
+    counts: bench::CountOptions,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Cli { case, program, seconds, nodes, pods, percent, kube_apiserver, etcd, traefik, servers, churn } =
+    let Cli { case, program, seconds, nodes, pods, percent, kube_apiserver, etcd, traefik, servers, churn, counts } =
         Cli::parse();
     if let Some(program) = program {
         anyhow::ensure!(case != Case::Identity, "--program: the identity benchmark does not run a program");
@@ -52,12 +54,14 @@ fn main() -> anyhow::Result<()> {
     match case {
         Case::Api => bench::api(seconds),
         Case::Cpu => bench::cpu(seconds),
+        Case::Counts => bench::count(counts),
         Case::Reads => bench::reads(seconds),
         Case::Idle => bench::idle(),
         Case::Node => bench::node(),
         Case::Identity => bench::identity(),
         Case::Network => bench::network(traefik),
         Case::Gateway => bench::gateway(traefik),
+        Case::Proxy => bench::proxy(),
         Case::Overload => bench::overload(),
         Case::LargeRequests => bench::large_requests(),
         Case::Extend => bench::extend(seconds),
@@ -68,6 +72,6 @@ fn main() -> anyhow::Result<()> {
         Case::ControlPlane => bench::control_plane(kube_apiserver, etcd, nodes),
         Case::Envtest => bench::envtest(kube_apiserver, etcd),
         Case::Volumes => bench::volumes(percent),
-        Case::Training => bench::train(),
+        Case::Training => bench::train(seconds),
     }
 }

@@ -57,35 +57,6 @@ pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods
     measure_scale_up(api, speed).await
 }
 
-/// Rolls out two Deployments and deletes the one that is behind a Service, as part of the training workload.
-pub(crate) async fn train(api: &ApiClient, nodes: usize, pods: usize) -> Result<()> {
-    create_namespace(api, NAMESPACE).await?;
-    wait_for_ready_nodes(api, nodes).await?;
-    // Real nodes cannot start these pods.
-    let mut connection = api.connect(0).await?;
-    for node in ["node-1", "node-2"] {
-        let cordon = to_bytes(&json!({"spec": {"unschedulable": true}}));
-        connection.call("PATCH", &format!("/api/v1/nodes/{node}"), "application/merge-patch+json", cordon).await?;
-    }
-    let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "served"},
-        "spec": {"selector": {"app": "served"}, "ports": [{"port": 80}]},
-    });
-    let services_path = format!("/api/v1/namespaces/{NAMESPACE}/services");
-    connection.call("POST", &services_path, "application/json", to_bytes(&service)).await?;
-    deploy(api, "plain", pods, pods).await?;
-    let served_pods = pods / 10;
-    deploy(api, "served", served_pods, served_pods).await?;
-    let mut watch = Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dserved", pods_path())).await?;
-    let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/served");
-    // The server may have closed the idle connection by now.
-    api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
-    for _ in 0..served_pods {
-        while watch.next_as::<PodEvent>().await?.event_type != "DELETED" {}
-    }
-    Ok(())
-}
-
 fn to_bytes(body: &Value) -> Bytes {
     body.to_string().into()
 }

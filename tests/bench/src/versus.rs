@@ -31,7 +31,7 @@ struct System<'a> {
     pod_count: Arc<AtomicUsize>,
 }
 
-/// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
+/// Runs all measurements in order. `duration` is the time of each run.
 pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, servers: usize, duration: Duration) -> Result<()> {
     let (kybern_cgroup, kubernetes_cgroup) = (MemoryCgroup::create("kybern")?, MemoryCgroup::create("kubernetes")?);
     let cluster = kybern_cgroup.start_inside(async { cluster::create(servers, 0) }).await?;
@@ -53,7 +53,6 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, servers: usize, dura
     for system in &systems {
         load::create_pods_up_to(&system.api, &system.pod_count, LISTED_PODS).await?;
     }
-    let duration = duration / RUNS as u32;
     compare_lists(&systems, duration).await?;
     compare_watches(&systems).await?;
     // Measure memory now, while both systems have the same number of pods. In the next step, the faster system creates

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::io::BufReader;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -157,12 +157,22 @@ impl Connection {
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned())?;
         let tls = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, stream)).await?;
-        let sender = if tls.get_ref().1.alpn_protocol() == Some(b"h2") {
-            let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(tls)).await?;
+        let is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
+        Self::over(tls, is_http2, host).await
+    }
+
+    /// Speaks HTTP on an open stream.
+    pub async fn over(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        is_http2: bool,
+        host: &str,
+    ) -> Result<Self> {
+        let sender = if is_http2 {
+            let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
             tokio::spawn(connection);
             Sender::Http2(sender)
         } else {
-            let (sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
+            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
             Sender::Http1(sender)
         };
@@ -213,7 +223,8 @@ impl Connection {
         self.send_with_headers(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
     }
 
-    async fn send_with_headers(
+    /// Like `send`, with any headers.
+    pub async fn send_with_headers(
         &mut self,
         method: &str,
         path: &str,

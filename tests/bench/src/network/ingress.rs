@@ -18,6 +18,9 @@ const HOST: &str = "page.test";
 /// The path at which Debian's package installs HAProxy.
 const HAPROXY: &str = "/usr/sbin/haproxy";
 const HAPROXY_PORT: u16 = 8081;
+/// A proxy's turn consists of several measurements, because rounds under five seconds are too noisy.
+const MEASUREMENTS_PER_ROUND: u8 = 3;
+pub(super) const ROUND_SECONDS: f64 = MEASUREMENT_SECONDS * MEASUREMENTS_PER_ROUND as f64;
 
 /// One measurement of a proxy.
 pub(super) struct Run {
@@ -109,9 +112,12 @@ fn get(cluster: &Cluster, address: &str, extra_args: &[&str]) -> Result<Value> {
 /// Measures the proxy that listens on `address` and has the process ID `pid`.
 pub(super) fn measure_proxy(cluster: &Cluster, address: &str, pid: u32) -> Result<Run> {
     let cpu_before = process::cpu_seconds(pid);
-    let rate = number_field(&get(cluster, address, &[])?, "rate");
+    let mut rate = 0.0;
+    for _ in 0..MEASUREMENTS_PER_ROUND {
+        rate += number_field(&get(cluster, address, &[])?, "rate") / f64::from(MEASUREMENTS_PER_ROUND);
+    }
     let cpu_seconds = process::cpu_seconds(pid) - cpu_before;
-    Ok(Run { rate, cpu_us: cpu_seconds * 1e6 / (rate * MEASUREMENT_SECONDS) })
+    Ok(Run { rate, cpu_us: cpu_seconds * 1e6 / (rate * ROUND_SECONDS) })
 }
 
 fn print_runs(proxy: &str, runs: &[Run], direct_rate: f64, target: &str) {

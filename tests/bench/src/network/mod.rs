@@ -16,6 +16,10 @@ use serde_json::Value;
 use testbed::{Endpoint, Testbed};
 use tokio::runtime::Runtime;
 
+pub(crate) use gateway::apply;
+pub(crate) use services::service_with_slice;
+pub(crate) use testbed::node_address;
+
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let testbed = runtime.block_on(Testbed::create(cluster, api))?;
@@ -26,15 +30,6 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     println!("\nService rules in one node's kernel");
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
-    speed::measure_dns(cluster, &testbed)?;
-    runtime.block_on(ingress::run(cluster, api, &testbed))
-}
-
-/// Creates Services, and sends DNS queries and Ingress requests, as part of the training workload.
-pub(crate) fn train(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let testbed = runtime.block_on(Testbed::create(cluster, api))?;
-    let _web_server = start_web_server(cluster, &testbed.same_node_pod)?;
-    runtime.block_on(services::train(api, &testbed))?;
     speed::measure_dns(cluster, &testbed)?;
     runtime.block_on(ingress::run(cluster, api, &testbed))
 }

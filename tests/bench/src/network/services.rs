@@ -61,7 +61,7 @@ impl Client {
 }
 
 /// Returns a Service without a selector, and an EndpointSlice with these addresses.
-pub(super) fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
+pub(crate) fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
     let endpoints: Vec<Value> = addresses.iter().map(|a| json!({"addresses": [a]})).collect();
     let labels = json!({"kubernetes.io/service-name": name});
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
@@ -95,12 +95,6 @@ async fn create_many_services(api: &ApiClient, testbed: &Testbed, count: usize) 
         anyhow::Ok(())
     });
     try_join_all(clients).await.map(drop)
-}
-
-/// Creates the web server's Service and a few hundred others.
-pub(super) async fn train(api: &ApiClient, testbed: &Testbed) -> Result<()> {
-    create_service(&mut api.connect(0).await?, "page", &[&testbed.same_node_pod.address]).await?;
-    create_many_services(api, testbed, SERVICE_COUNT / 20).await
 }
 
 pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {

@@ -77,7 +77,7 @@ fn find_pod_netns(seconds: u32) -> Result<String> {
 }
 
 /// Returns the address of the node under test.
-pub(super) fn node_address(cluster: &Cluster) -> String {
+pub(crate) fn node_address(cluster: &Cluster) -> String {
     format!("{}.21", cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network))
 }
 

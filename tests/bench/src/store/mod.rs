@@ -63,7 +63,6 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let kybern = kybern_system(cluster, api);
 
     println!("\nthree servers and three members of etcd, all with TLS, medians of {RUNS} runs");
-    let duration = duration / RUNS as u32;
     for (label, clients, request, target_speedup) in [
         ("puts of 1 KB, 1 client", 1, PUT, None),
         ("puts of 1 KB, 64 clients", 64, PUT, Some(3.0)),

@@ -17,6 +17,7 @@ use kybern_harness::client::ApiClient;
 use kybern_harness::cluster::Cluster;
 use kybern_harness::process;
 use kybern_harness::report::print_row;
+pub(crate) use site::apply;
 use site::{Proxy, Site};
 use std::path::Path;
 
@@ -53,6 +54,11 @@ pub(crate) async fn run(traefik: Option<&Path>) -> Result<()> {
         changes::run(&Site::create(&Setup::create().await?, proxy).await?).await?;
     }
     Ok(())
+}
+
+/// Compares only the rate of requests, and only with nginx.
+pub(crate) async fn compare_with_nginx() -> Result<()> {
+    throughput::run(&[Proxy::Kybern]).await
 }
 
 fn anonymous_mb(pid: u32) -> Result<f64> {

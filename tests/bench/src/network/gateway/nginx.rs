@@ -7,10 +7,8 @@ use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rcgen::{CertifiedKey, KeyPair};
-use std::path::Path;
 use std::process::Child;
 
-const PROGRAM: &str = "/usr/sbin/nginx";
 /// The ports for HTTP and HTTPS.
 pub(super) const PORTS: (u16, u16) = (8001, 8444);
 
@@ -20,9 +18,11 @@ pub(super) struct Nginx(pub(super) Child);
 impl Nginx {
     /// Starts nginx if it is installed. It sets the same headers as Kybern, keeps connections open and logs nothing.
     pub(super) fn start(setup: &Setup, certificate: &CertifiedKey<KeyPair>) -> Result<Option<Self>> {
-        if !Path::new(PROGRAM).exists() {
+        let search_path = std::env::var_os("PATH").unwrap_or_default();
+        let directories = std::env::split_paths(&search_path).chain(["/usr/sbin".into()]);
+        let Some(program) = directories.map(|dir| dir.join("nginx")).find(|file| file.exists()) else {
             return Ok(None);
-        }
+        };
         let workers = std::thread::available_parallelism()?.get().clamp(2, 8);
         let (dir, (http, https), backend) = (cluster::data_dir(NODE), PORTS, &setup.testbed.same_node_pod.address);
         let config = format!(
@@ -30,6 +30,8 @@ impl Nginx {
              events {{ worker_connections 1000; }}
              http {{
                access_log off;
+               client_body_temp_path nginx.tmp; proxy_temp_path nginx.tmp;
+               fastcgi_temp_path nginx.tmp; uwsgi_temp_path nginx.tmp; scgi_temp_path nginx.tmp;
                keepalive_requests 100000000;
                upstream page {{ server {backend}:8080; keepalive 320; keepalive_requests 100000000; }}
                server {{
@@ -56,7 +58,7 @@ impl Nginx {
         );
         std::fs::write(dir.join("nginx.conf"), config)?;
         std::fs::write(dir.join("nginx.pem"), certificate.cert.pem() + &certificate.signing_key.serialize_pem())?;
-        Ok(Some(Self(command_on_node(Path::new(PROGRAM)).args(["-c", "nginx.conf", "-p"]).arg(dir).spawn()?)))
+        Ok(Some(Self(command_on_node(&program).args(["-c", "nginx.conf", "-p"]).arg(dir).spawn()?)))
     }
 }
 

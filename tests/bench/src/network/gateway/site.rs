@@ -136,7 +136,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
-pub(super) async fn apply(api: &mut Connection, collection: &str, object: Value) -> Result<()> {
+pub(crate) async fn apply(api: &mut Connection, collection: &str, object: Value) -> Result<()> {
     let path = format!("{collection}/{}?fieldManager=bench", object["metadata"]["name"].as_str().context("a name")?);
     api.call_and_discard("PATCH", &path, "application/apply-patch+yaml", object.to_string().into()).await
 }

@@ -3,8 +3,8 @@
 use super::Setup;
 use super::nginx::{self, Nginx};
 use super::site::{PAGE, Proxy, Site, get};
-use crate::network::ingress::{Run, measure_proxy};
-use crate::network::speed::{MEASUREMENT_SECONDS, ROUNDS, SYNC_WAIT};
+use crate::network::ingress::{ROUND_SECONDS, Run, measure_proxy};
+use crate::network::speed::{ROUNDS, SYNC_WAIT};
 use crate::network::testbed::node_address;
 use anyhow::Result;
 use futures::future::try_join_all;
@@ -65,7 +65,7 @@ async fn measure_tls(proxy: &Candidate, node: &str) -> Result<Run> {
     let (cpu_before, start) = (process::cpu_seconds(proxy.pid), Instant::now());
     let clients = connections.into_iter().map(|mut connection| async move {
         let mut count = 0.0;
-        while start.elapsed().as_secs_f64() < MEASUREMENT_SECONDS {
+        while start.elapsed().as_secs_f64() < ROUND_SECONDS {
             get(&mut connection, PAGE).await?;
             count += 1.0;
         }

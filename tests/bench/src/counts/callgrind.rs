@@ -1,0 +1,117 @@
+//! Runs a process under callgrind, and counts the work of all its threads.
+
+use crate::node_traffic::Daemon;
+use anyhow::{Context, Result};
+use kybern_harness::child::Process;
+use kybern_harness::programs::command_stdout;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::PathBuf;
+use std::process::Command;
+use tempfile::TempDir;
+
+/// Timers only ever add work, so the cheapest of these batches counts.
+const BATCHES: usize = 4;
+/// Without valgrind, the clock needs no system call. The number of waits depends on the kernel's scheduler.
+const IGNORED_CALLS: [&str; 7] =
+    ["clock_get", "gettimeofday", "sys_time", "futex", "epoll_wait", "epoll_pwait", "sched_yield"];
+
+/// The cost of one operation.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Counts {
+    pub(super) instructions: f64,
+    pub(super) system_calls: f64,
+}
+
+pub(super) struct Callgrind {
+    pub(super) process: Process,
+    /// The directory with valgrind's pipes, log and profiles.
+    files: PathBuf,
+    dumps: usize,
+    _directory: TempDir,
+}
+
+impl Callgrind {
+    /// Starts `command`. For a copy of `daemon`, valgrind's files get the same path inside its root directory.
+    pub(super) fn start(command: &Command, daemon: Option<&Daemon>) -> Result<Self> {
+        let directory = TempDir::new()?;
+        let files = directory.path().join("files");
+        if let Some(daemon) = daemon {
+            symlink(daemon.create_directory(&files)?, &files)?;
+        } else {
+            fs::create_dir(&files)?;
+        }
+        // On one CPU, the program starts the same number of threads on every machine.
+        let mut valgrind = Command::new("taskset");
+        valgrind.args(["--cpu-list", &nix::sched::sched_getcpu()?.to_string()]);
+        valgrind.args(["valgrind", "--tool=callgrind", "--instr-atstart=no", "--trace-syscalls=yes"]);
+        for (option, name) in [("vgdb-prefix", "pipe"), ("log-file", "log"), ("callgrind-out-file", "profile")] {
+            valgrind.arg(format!("--{option}={}", files.join(name).display()));
+        }
+        valgrind.arg(command.get_program()).args(command.get_args());
+        valgrind.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        valgrind.current_dir(command.get_current_dir().unwrap_or(&files));
+        Ok(Self { process: Process::start(&mut valgrind)?, files, dumps: 0, _directory: directory })
+    }
+
+    /// Returns the cost of `operation`, which gets the numbers from 0. A batch calls it `size` times.
+    pub(super) async fn count(
+        &mut self,
+        size: usize,
+        mut operation: impl AsyncFnMut(usize) -> Result<()>,
+    ) -> Result<Counts> {
+        // The process may have changed its user.
+        for entry in fs::read_dir(&self.files)? {
+            fs::set_permissions(entry?.path(), PermissionsExt::from_mode(0o666))?;
+        }
+        self.send("instrumentation on")?;
+        let (log, mut least) = (self.files.join("log"), Counts { instructions: f64::MAX, system_calls: f64::MAX });
+        for batch in 0..BATCHES {
+            self.send("zero")?;
+            let log_start = fs::metadata(&log)?.len() as usize;
+            for index in 0..size {
+                operation(batch * size + index).await?;
+            }
+            let calls = count_system_calls(&String::from_utf8_lossy(&fs::read(&log)?[log_start..]));
+            least.system_calls = least.system_calls.min(calls as f64 / size as f64);
+            least.instructions = least.instructions.min(self.dump()? / size as f64);
+        }
+        Ok(least)
+    }
+
+    /// Returns the path of the last batch's profile.
+    pub(super) fn profile(&self) -> PathBuf {
+        self.files.join(format!("profile.{}", self.dumps))
+    }
+
+    /// Writes a profile, and returns its number of instructions.
+    fn dump(&mut self) -> Result<f64> {
+        self.send("dump")?;
+        self.dumps += 1;
+        let profile = fs::read_to_string(self.profile()).context("callgrind has written no profile")?;
+        Ok(profile.rsplit_once("\ntotals:").context("the profile has no total")?.1.trim().parse()?)
+    }
+
+    fn send(&self, command: &str) -> Result<()> {
+        let (prefix, pid) = (self.files.join("pipe"), self.process.pid());
+        let options = [format!("--vgdb-prefix={}", prefix.display()), format!("--pid={pid}")];
+        command_stdout(Command::new("vgdb").args(options).args(["--cmd-time-out=120", command])).map(drop)
+    }
+}
+
+fn count_system_calls(log: &str) -> usize {
+    // A call that blocks has a second entry for its result, with `...` in place of its name.
+    let names = log.split("SYSCALL[").skip(1).filter_map(|entry| entry.split([' ', '\n']).nth(1));
+    names.filter(|name| *name != "..." && !IGNORED_CALLS.iter().any(|ignored| name.contains(ignored))).count()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_blocking_call_counts_once_and_the_clock_not_at_all() {
+        let log = "SYSCALL[9,2](20) sys_writev ( 7, 0x10, 2 ) --> [async] ... \n\
+            SYSCALL[9,3](228) sys_clock_gettime( 1, 0x20 )[sync] --> Success(0x0) \n\
+            SYSCALL[9,2](20) ... [async] --> Success(0x4d) \n";
+        assert_eq!(super::count_system_calls(log), 1);
+    }
+}
