@@ -44,8 +44,8 @@ impl Workers {
 
     /// Waits until every worker has run a task. Never returns if one of them hangs or has ended.
     pub async fn ping(&self) {
-        for worker in self.0.iter() {
-            if worker.runtime.spawn(async {}).await.is_err() {
+        for task in Vec::from_iter(self.0.iter().map(|worker| worker.runtime.spawn(async {}))) {
+            if task.await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
