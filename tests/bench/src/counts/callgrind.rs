@@ -4,8 +4,10 @@ use crate::node_traffic::Daemon;
 use anyhow::{Context, Result};
 use kybern_harness::child::Process;
 use kybern_harness::programs::command_stdout;
+use kybern_harness::wait::Poll;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
@@ -27,6 +29,8 @@ pub(super) struct Callgrind {
     pub(super) process: Process,
     /// The directory with valgrind's pipes, log and profiles.
     files: PathBuf,
+    /// vgdb cannot talk to a process that has changed its user, so a connection to this socket causes each dump.
+    daemon_socket: Option<PathBuf>,
     dumps: usize,
     _directory: TempDir,
 }
@@ -44,14 +48,17 @@ impl Callgrind {
         // On one CPU, the program starts the same number of threads on every machine.
         let mut valgrind = Command::new("taskset");
         valgrind.args(["--cpu-list", &nix::sched::sched_getcpu()?.to_string()]);
-        valgrind.args(["valgrind", "--tool=callgrind", "--instr-atstart=no", "--trace-syscalls=yes"]);
+        valgrind.args(["valgrind", "--tool=callgrind", "--trace-syscalls=yes"]);
+        valgrind.arg(if daemon.is_some() { "--dump-before=accept4" } else { "--instr-atstart=no" });
         for (option, name) in [("vgdb-prefix", "pipe"), ("log-file", "log"), ("callgrind-out-file", "profile")] {
             valgrind.arg(format!("--{option}={}", files.join(name).display()));
         }
         valgrind.arg(command.get_program()).args(command.get_args());
         valgrind.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         valgrind.current_dir(command.get_current_dir().unwrap_or(&files));
-        Ok(Self { process: Process::start(&mut valgrind)?, files, dumps: 0, _directory: directory })
+        let process = Process::start(&mut valgrind)?;
+        let daemon_socket = daemon.map(|daemon| daemon.control_socket(process.pid()));
+        Ok(Self { process, files, daemon_socket, dumps: 0, _directory: directory })
     }
 
     /// Returns the cost of `operation`, which gets the numbers from 0. A batch calls it `size` times.
@@ -60,14 +67,12 @@ impl Callgrind {
         size: usize,
         mut operation: impl AsyncFnMut(usize) -> Result<()>,
     ) -> Result<Counts> {
-        // The process may have changed its user.
-        for entry in fs::read_dir(&self.files)? {
-            fs::set_permissions(entry?.path(), PermissionsExt::from_mode(0o666))?;
+        if self.daemon_socket.is_none() {
+            self.send("instrumentation on")?;
         }
-        self.send("instrumentation on")?;
+        self.dump()?;
         let (log, mut least) = (self.files.join("log"), Counts { instructions: f64::MAX, system_calls: f64::MAX });
         for batch in 0..BATCHES {
-            self.send("zero")?;
             let log_start = fs::metadata(&log)?.len() as usize;
             for index in 0..size {
                 operation(batch * size + index).await?;
@@ -84,12 +89,28 @@ impl Callgrind {
         self.files.join(format!("profile.{}", self.dumps))
     }
 
-    /// Writes a profile, and returns its number of instructions.
+    /// Writes a profile, and returns the number of instructions since the last call.
     fn dump(&mut self) -> Result<f64> {
-        self.send("dump")?;
+        let mut earlier = 0.0;
         self.dumps += 1;
-        let profile = fs::read_to_string(self.profile()).context("callgrind has written no profile")?;
-        Ok(profile.rsplit_once("\ntotals:").context("the profile has no total")?.1.trim().parse()?)
+        // Each connection to a daemon causes two dumps.
+        while self.profile().exists() {
+            earlier += self.read_total()?;
+            self.dumps += 1;
+        }
+        match &self.daemon_socket {
+            Some(socket) => drop(UnixStream::connect(socket)?),
+            None => self.send("dump")?,
+        }
+        Ok(earlier + self.read_total()?)
+    }
+
+    fn read_total(&self) -> Result<f64> {
+        Poll::every_ms(20).until("callgrind writes a profile", || {
+            let profile = fs::read_to_string(self.profile())?;
+            let total = profile.rsplit_once("\ntotals: ").and_then(|(_, rest)| rest.split_once('\n'));
+            Ok(total.context("the profile has no total")?.0.trim().parse()?)
+        })
     }
 
     fn send(&self, command: &str) -> Result<()> {
