@@ -55,6 +55,8 @@ impl Callgrind {
         }
         valgrind.arg(command.get_program()).args(command.get_args());
         valgrind.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        // jemalloc trims its caches by the clock, which under valgrind would happen in every request.
+        valgrind.env("MALLOC_CONF", "tcache_gc_incr_bytes:1000000000,dirty_decay_ms:-1");
         valgrind.current_dir(command.get_current_dir().unwrap_or(&files));
         let process = Process::start(&mut valgrind)?;
         let daemon_socket = daemon.map(|daemon| daemon.control_socket(process.pid()));
