@@ -34,6 +34,13 @@ KNOWN = {
 }
 
 
+def has_started(status: dict) -> bool:
+    """Returns True if the node has rejected the pod, or has tried to start a container."""
+    containers = status.get("initContainerStatuses", []) + status.get("containerStatuses", [])
+    reasons = {each["state"].get("waiting", {}).get("reason") for each in containers}
+    return status.get("phase") == "Failed" or bool(reasons - {"ContainerCreating", "PodInitializing"})
+
+
 class Cluster(Api):
     def __init__(self, node_lab):
         super().__init__(node_lab, f"ns-{int(time.time())}")
@@ -45,7 +52,8 @@ class Cluster(Api):
             self.open(f"{self.base}/pods", {"metadata": {"name": name, **meta}, "spec": spec}).close()
         except urllib.error.HTTPError as error:
             return {"error": error.read().decode()}
-        lab.within(60, lambda: "startTime" in self.statuses.get(name, [{}])[-1])
+        # A slow start must not use up the scenario's time. Some pods never start.
+        lab.within(60, lambda: has_started(self.statuses.get(name, [{}])[-1]))
         time.sleep(wait)
         output = []
         for step in steps:
@@ -62,7 +70,7 @@ class Cluster(Api):
             output += (done.stdout + done.stderr).decode().split("\n")
         before = self.statuses[name][-1]
         self.open(f"{self.base}/pods/{name}", method="DELETE").close()
-        deadline = time.time() + 45
+        deadline = time.time() + 180
         while name not in self.deleted and time.time() < deadline:
             time.sleep(0.3)
         return {"output": output, "before": before, "statuses": self.statuses[name], "gone": name in self.deleted}
