@@ -19,7 +19,7 @@ shift
 
 # No scenario depends on another. Those that change a guest for good, or need the second one, come last.
 scenarios=(units deployment agent-restart cgroupfs reservations apparmor crun swap nfs volumes containerd-2
-  node-settings daemons reboot power-cut clock systemd-driver upgrade wireguard laptop purge)
+  node-settings daemons journal reboot power-cut clock systemd-driver upgrade wireguard laptop purge)
 # The image for another architecture lacks the packages that the others need.
 [ "$VM_ARCH" = "$(architecture)" ] || scenarios=(deployment)
 for name; do
