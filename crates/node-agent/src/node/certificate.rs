@@ -284,6 +284,9 @@ pub async fn request_serving_certificate(
     alt_names: &[String],
     ids: &dyn IdGenerator,
 ) -> Result<Credential> {
+    // After a jump of the clock, the client certificate is not valid either. A request with it would be accepted but
+    // never approved, whereas this read fails.
+    transport.get(&Resource::new("", "v1", "nodes"), "", node).await?;
     request_certificate(transport, node, alt_names, ids).await
 }
 
@@ -467,6 +470,14 @@ mod tests {
     use kybern_client::transport::MERGE_PATCH;
     use parking_lot::Mutex;
     use std::os::unix::fs::PermissionsExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_cannot_read_itself_requests_no_serving_certificate() {
+        let (api, names) = (Arc::new(MemoryApi::default()), ["n1".to_owned()]);
+        let request = request_serving_certificate(api.clone(), "n1", &names, &SystemIdGenerator);
+        tokio::time::timeout(AUTHORIZATION_TIMEOUT, request).await.expect("it waits for no approval").unwrap_err();
+        assert_eq!(api.writes(), 0);
+    }
 
     fn credential() -> Credential {
         credential_from(2026)

@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 /// Lifetime of a server's certificates.
 const LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24);
 /// How often to check whether the certificates are due for renewal. A single timer would not do, because the clock may
-/// be changed at any time, for example soon after boot.
-const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
+/// be changed at any time, for example soon after boot. Until the next check, clients then reject the server.
+const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// Certificates are reissued if the clock is set back by more than this. They are backdated by five minutes, but part
 /// of that margin is reserved for other machines whose clocks are behind.
 const MAX_CLOCK_ROLLBACK: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);

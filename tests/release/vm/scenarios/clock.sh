@@ -5,6 +5,11 @@
 # kubectl on this machine rejects the guest's certificates while the clocks differ.
 serves() { expect 'web-*' fetch 1 "$address:8000"; }
 
+has_valid_kubelet_certificate() {
+  field configmap/kube-root-ca.crt '{.data.ca\.crt}' | put 1 /root/ca.crt
+  on 1 'openssl s_client -brief -verify_return_error -CAfile /root/ca.crt 192.0.2.1:10250 </dev/null'
+}
+
 # systemd moves a hardware clock that is behind to its own build date, so a unit sets the time: OFFSET
 boot_with_clock() {
   printf '%s\n' '[Unit]' 'Before=kybern-server.service kybern-agent.service' '[Service]' 'Type=oneshot' \
@@ -23,6 +28,8 @@ correct_clock() {
   eventually kubectl rollout restart deployment/web
   kubectl rollout status deployment/web
   eventually serves
+  eventually has_valid_kubelet_certificate
+  fails prints Pending kubectl get certificatesigningrequests
 }
 
 start_web
