@@ -40,7 +40,8 @@ class Api:
         for line in self.open(f"{self.base}/pods?watch=1&timeoutSeconds=86400"):
             event = json.loads(line)
             name = event["object"]["metadata"]["name"]
-            self.statuses.setdefault(name, []).append(event["object"]["status"])
+            # Other threads must never see an empty list.
+            self.statuses[name] = [*self.statuses.get(name, []), event["object"]["status"]]
             if event["type"] == "DELETED":
                 self.deleted.add(name)
 
