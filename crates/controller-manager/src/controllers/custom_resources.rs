@@ -112,7 +112,7 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// Returns the controller that deletes the custom objects of a definition that is being deleted, and then removes the
 /// definition's finalizer.
 pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
-    let mut watches = vec![Watch::primary::<CustomResourceDefinition>()];
+    let mut watches = vec![Watch::mapped::<CustomResourceDefinition>(terminating_definition)];
     watches.extend(kinds.custom_collections().map(|kind| {
         let name = SmolStr::from(format!("{}.{}", kind.resource.plural, kind.resource.group));
         let keys = move |delta: &Delta, view: &View| {
@@ -136,6 +136,12 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
         workers: 2,
         plan: Arc::new(move |context, key| plan_cleanup(context, key, &resources)),
     }
+}
+
+/// Returns the key of a definition that is being deleted. The controller restarts whenever a kind is removed, so other
+/// keys would delay the remaining deletions again and again.
+fn terminating_definition(delta: &Delta, _: &View) -> Vec<Key> {
+    delta.latest().filter(|item| item.object.metadata.deletion_timestamp.is_some()).map(Key::of).into_iter().collect()
 }
 
 fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) -> Result<Plan, Error> {
@@ -211,4 +217,21 @@ fn update_terminating_condition(
     }
     let object: &Object = &item.object;
     Some(patch_status::<CustomResourceDefinition>(object, json!({"conditions": conditions})))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_client::codec::parse_object;
+
+    #[test]
+    fn the_finalizer_queues_only_terminating_definitions() {
+        let controller = finalizing_controller(&ServedKinds::default());
+        let terminating = json!({"name": "a.b", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        for (metadata, expected) in [(json!({"name": "a.b"}), 0), (terminating, 1)] {
+            let object = parse_object(json!({"metadata": metadata}).to_string().as_bytes()).unwrap();
+            let delta = Delta { old: None, new: Some(Item { object, extract: None }) };
+            assert_eq!((controller.watches[0].keys)(&delta, &View::new(Arc::new([]))).len(), expected);
+        }
+    }
 }
