@@ -8,12 +8,16 @@ here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
 export KUBECTL KYBERN KYBERN_NAME=runtime
 [ $# -gt 0 ] || set -- bookworm trixie forky
+create_scratch
 path=$PATH failed=()
 tests=(lifecycle:: volumes:: streams:: isolation::)
 for suite; do
   programs=$("$here/../../support/debian-packages.sh" "$suite" containerd)
   # The agent uses the first containerd in its PATH, and containerd uses the first shim.
-  export PATH=$programs/usr/bin:$path
+  # The cache may also hold that release's runc, which needs a newer C library.
+  mkdir -p "$scratch/$suite"
+  ln -sf "$programs"/usr/bin/{containerd*,ctr} "$scratch/$suite"
+  export PATH=$scratch/$suite:$path
   version=$(containerd --version | grep -oE ' v?[0-9]+\.[0-9]+\.[0-9]+' | head -n 1 | tr -d ' v')
   say "containerd $version ($suite)"
   start_cluster $KYBERN_NAME --servers 1 --nodes 2
