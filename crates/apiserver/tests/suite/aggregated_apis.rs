@@ -346,6 +346,7 @@ fn things_target() -> Target {
 async fn responses_to_controllers_are_limited_by_the_memory() {
     let builder = Builder::default().configure(|config| config.memory_limit = 32 << 20);
     let extension = ExtensionServer::start_with(GROUP_VERSION_PATH, builder).await;
+    let listener = serve(&extension.test_server).await;
     register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
     wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await;
     // The extension API server echoes the object.
@@ -353,6 +354,7 @@ async fn responses_to_controllers_are_limited_by_the_memory() {
     let result = extension.test_server.admin().write(&things_target(), Write::Create(object.into())).await;
     let message = result.map(drop).expect_err("too large").message;
     assert!(message.ends_with("the response exceeds 1048576 bytes"), "{message}");
+    listener.shut_down().await;
 }
 
 /// Deletes all `things` in a namespace in the same way as the namespace controller. Returns the method and path of each
