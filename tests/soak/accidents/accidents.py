@@ -100,11 +100,16 @@ def advice_for_file(shop: Shop, victim: Machine, kind: str) -> Advice:
     return {r"kybern\.yaml.*aside.*restart": replace_kubeconfig} if kind.endswith("kybern.yaml") else {}
 
 
-def full_disk(shop: Shop, victim: Machine, _: Random) -> Outcome:
+def full_disk(shop: Shop, victim: Machine, random: Random) -> Outcome:
     victim.attempt("fallocate --length 4G /root/filler")
+    has_reboot = random.random() < 0.5
+    if has_reboot:
+        victim.reboot()
+    # An owner is slower than the agent's evictions.
+    time.sleep(30)
     cause = "(is full|no free disk space|out of disk space).*free"
     wait_for("status to name the disk", lambda: re.search(cause, victim.attempt("kybern status")[1]), interval=3)
-    return "", {cause: lambda: victim.shell("rm /root/filler")}
+    return "with a reboot" if has_reboot else "", {cause: lambda: victim.shell("rm /root/filler")}
 
 
 def read_only_disk(shop: Shop, victim: Machine, _: Random) -> Outcome:
