@@ -51,7 +51,7 @@ def damaged_file(shop: Shop, victim: Machine, random: Random) -> Outcome:
         shop.options.damaged_kinds.append(kind)
         contents = {file: file.read_bytes() for files in kinds.values() for file in files}
         changed = [file for file in kinds[kind] if shop.old_files.get(file, contents[file]) != contents[file]]
-        damage = random.choice(["emptied", "truncated", "removed"] + ["rolled back"] * bool(changed))
+        damage = random.choice(["emptied", "truncated", "removed"] + ["rolled back"] * 6 * bool(changed))
         for file in changed if damage == "rolled back" else kinds[kind]:
             if damage == "removed":
                 file.unlink()
