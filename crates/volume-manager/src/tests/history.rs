@@ -158,7 +158,7 @@ async fn a_verify_is_refused_until_the_lock_of_another_cluster_is_released_or_ex
 
 #[tokio::test]
 async fn only_an_unused_volume_follows_the_restored_one_of_its_pod() {
-    let lab = lab_with_backup(Builder::default().without_plugins(&["TaintNodesByCondition"])).await;
+    let lab = lab_with_backup(Builder::default().without_plugins(&["ServiceAccount", "TaintNodesByCondition"])).await;
     for name in ["full", "new"] {
         lab.add("shop", name, on_first_node()).await;
         let mount = |claim: &str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
