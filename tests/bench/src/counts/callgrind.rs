@@ -123,8 +123,11 @@ impl Callgrind {
 }
 
 fn count_system_calls(log: &str) -> usize {
+    // A thread ends another one's wait by writing eight bytes to an eventfd.
+    let entries =
+        log.split("SYSCALL[").skip(1).filter(|entry| !(entry.contains("sys_write ") && entry.contains(", 8 )")));
     // A call that blocks has a second entry for its result, with `...` in place of its name.
-    let names = log.split("SYSCALL[").skip(1).filter_map(|entry| entry.split([' ', '\n']).nth(1));
+    let names = entries.filter_map(|entry| entry.split([' ', '\n']).nth(1));
     names.filter(|name| *name != "..." && !IGNORED_CALLS.iter().any(|ignored| name.contains(ignored))).count()
 }
 

@@ -2,7 +2,8 @@
 
 use super::Report;
 use super::callgrind::{Callgrind, Counts};
-use crate::load::{PODS_PATH, create_namespace};
+use crate::load::PODS_PATH;
+use crate::network::apply;
 use crate::node_traffic::{self, Daemon, DnsClient, NODE, TYPE_A};
 use crate::pods;
 use anyhow::{Context, Result};
@@ -39,7 +40,10 @@ pub(super) async fn count_server(report: &mut Report) -> Result<()> {
     let get = async |path: &str| api.connect(0).await?.call("GET", path, "", Bytes::new()).await;
     let ready = STARTUP.until_async("the server is ready", async || get("/readyz").await).await;
     ready.context(callgrind.process.log_excerpt()?)?;
-    create_namespace(&api, "bench").await?;
+    // The first write can time out, because valgrind is still translating the code.
+    let namespace = serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "bench"}});
+    let write = async || apply(&mut api.connect(0).await?, "/api/v1/namespaces", namespace.clone()).await;
+    STARTUP.until_async("the server writes", write).await?;
     STARTUP
         .until_async("the controllers run", async || get("/api/v1/namespaces/bench/serviceaccounts/default").await)
         .await?;

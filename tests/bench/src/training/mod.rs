@@ -31,7 +31,7 @@ pub fn run(seconds: u64) -> Result<()> {
     runtime.block_on(sites::run(&cluster, phase))?;
     roll_out(&cluster, seconds * 40)?;
     runtime.block_on(requests::run(&cluster, &api, phase))?;
-    runtime.block_on(extend::train(&cluster, &api, phase / 5))?;
+    runtime.block_on(extend::train(&cluster, &api, Duration::from_secs(1)))?;
     runtime.block_on(store::train(&cluster, &api))?;
     let pattern = std::env::var_os("LLVM_PROFILE_FILE").map(PathBuf::from);
     stop(&cluster, pattern.as_deref().and_then(Path::parent))

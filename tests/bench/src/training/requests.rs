@@ -57,7 +57,12 @@ async fn use_object(connection: &mut Connection, mut object: Value, client: usiz
         connection.call("PATCH", &path, &format!("application/{patch_type}-patch+json"), patch).await?;
         object["metadata"]["annotations"] = json!({"example.com/revision": index.to_string()});
         connection
-            .call("PATCH", &format!("{path}?fieldManager=operator"), "application/apply-patch+yaml", body(&object))
+            .call(
+                "PATCH",
+                &format!("{path}?fieldManager=operator&force=true"),
+                "application/apply-patch+yaml",
+                body(&object),
+            )
             .await?;
         for _ in 0..4 {
             connection.call("GET", &path, encoding, Bytes::new()).await?;

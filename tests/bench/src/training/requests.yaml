@@ -3,7 +3,7 @@ apiVersion: v1
 kind: Pod
 spec:
   serviceAccountName: operator
-  schedulingGates: [{name: example.com/quota}]
+  schedulerName: batch
   securityContext: {runAsNonRoot: true, fsGroup: 2000}
   initContainers: [{name: migrate, image: "kybern.local/orders:3.11", command: [sh, -c, 'migrate "$DATABASE"']}]
   containers:
