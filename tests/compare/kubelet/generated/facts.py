@@ -1,7 +1,8 @@
 """Reduces a record to lines that depend neither on timing nor on the machine.
 
-The differences in docs/status.md are left out: the sizes and directory modes of read-only volumes, and the limits of a
-pod with an init container after a sidecar.
+The differences in docs/status.md are left out: the sizes and directory modes of read-only volumes, the directories that
+a subPath creates in them, pod-level limits in their files, and the limits of a pod with an init container
+after a sidecar.
 """
 
 import itertools
@@ -11,7 +12,9 @@ from collections.abc import Iterator
 from ..api import flatten
 from .cases import Case
 from .runner import container_statuses
+from .values import DOWNWARD
 
+LIMIT_FILES = tuple(f"/{index}" for index, source in enumerate(DOWNWARD) if "limits." in str(source))
 REPLACEMENTS = [
     (r"\t", " "),
     (r"[0-9a-f]{64}", "ID"),
@@ -46,12 +49,17 @@ def is_from_api(case: Case, name: str, path: str) -> bool:
 
 def view_lines(case: Case, name: str, view: str) -> Iterator[str]:
     is_host_network = case.pod["spec"].get("hostNetwork")
+    sub_paths = {mount.get("subPath") for each in case.containers() for mount in each["volumeMounts"]}
     for section, *lines in map(str.splitlines, re.split("^== ", view, flags=re.MULTILINE)[1:]):
         for line in ["".join(lines)] if section == "arguments" else lines:
             if section == "mounts":
                 line = mount_line(line)
             elif section == "files" and is_from_api(case, name, line.split()[0]):
+                if "d/e" in sub_paths and line.split()[0].endswith("/d/e"):
+                    continue
                 line = re.sub(r" \d+ (\S+ directory)$", r" \1", line)
+            elif section == "contents" and "resources" in case.pod["spec"] and line.split(":")[0].endswith(LIMIT_FILES):
+                continue
             elif line.startswith("options "):
                 line = " ".join(sorted(line.split()))
             elif is_host_network and section == "hosts":
