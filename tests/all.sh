@@ -39,6 +39,7 @@ for_each_suite() {
   "$1" volume-rebuild tests/e2e/volumes/rebuild.sh
   "$1" volume-node tests/e2e/volumes/node.sh
   "$1" volume-targets tests/e2e/volumes/targets.sh
+  "$1" volume-old-agent tests/e2e/volumes/old-agent.sh
   "$1" volume-soak tests/e2e/volumes/soak.sh
   "$1" compare compare_control_plane
   "$1" compare-controllers compare_controllers

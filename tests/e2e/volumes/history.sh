@@ -4,6 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . tests/e2e/volumes/common.sh
 provide HELM4 program_in helm4 tests/e2e/clients/helm.sh
+provide KYBERN_PLAYWRIGHT tests/e2e/console/browser.sh
 name=${CLUSTER:-volhis}
 
 deploy() {
@@ -40,6 +41,7 @@ empty=$(newest_backup)
 back_up
 eventually lacks_backup "$empty"
 prints "$pinned" cat "$scratch/list"
+CONSOLE_NAMESPACE=site KUBECTL=$KUBECTL node tests/e2e/console/backups.mjs "$(newest_backup)" "$full" "$pinned"
 refuses 'shrunk sharply' kybern status
 kybern volume acknowledge -n site
 kybern status --wait --timeout 1m

@@ -9,6 +9,28 @@ is_forgotten() { [ -z "$(find "$target" -path "*/snapshots/$1*")" ]; } # ID
 is_unscheduled() { prints '"backupDue": null' kybern volume list --json -n site; }
 move() { kybern volume move -n site pages "$@"; }
 
+# Prints a StatefulSet that prefers a node, and has a new claim beside the claim `shared`: NODE
+sharing_workload() {
+  cat <<YAML
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: $1}
+spec:
+  selector: {matchLabels: {prefers: $1}}
+  volumeClaimTemplates: [{metadata: {name: own}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}]
+  template:
+    metadata: {labels: {prefers: $1}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [
+        {weight: 100, preference: {matchFields: [{key: metadata.name, operator: In, values: [$1]}]}}]}}
+      containers:
+      - {name: main, image: "kybern.local/web:1", volumeMounts: [{name: own, mountPath: /own}, {name: v, mountPath: /v}]}
+      volumes: [{name: v, persistentVolumeClaim: {claimName: shared}}]
+YAML
+}
+
 start_cluster "${CLUSTER:-volops}" --servers 1 "--server-arg=--backup-target=$target" \
   '--server-arg=--snapshot-schedule=@every 5s' --server-arg=--snapshot-retention=1
 create_site
@@ -43,6 +65,13 @@ refuses 'does not fit' move --to "$new"
 prints "$old" volume_field site pages node
 expect_site site
 kubectl delete pod rival
+
+say "the new claims of pods on two nodes follow the restored claim that they share"
+{ sharing_workload node-1 && sharing_workload node-2; } | kubectl create --validate=false -f -
+eventually kubectl get pods node-1-0 node-2-0
+kybern volume restore -n site pages --to shared --to-namespace default
+kubectl rollout status statefulset --timeout 120s
+kubectl delete statefulset,pvc --all
 
 say "the volume of a lost node is recovered"
 refuses Ready kybern volume recover "$old" --yes

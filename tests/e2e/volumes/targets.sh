@@ -46,6 +46,7 @@ kybern volume backup photos
 eventually is_copy_of_target "$second"
 
 say "free a full second target, whose other backups stay whole even if the new one does not fit"
+rm "$target/filler"
 kybern snapshot key >"$scratch/recovery.key"
 random_file film 2M
 with_film=$(kybern volume backup photos | grep -oP 'saved backup \K\w+')

@@ -1,0 +1,51 @@
+#!/usr/bin/env bash
+# Backs up, restores and moves volumes with an agent of 0.3 on node-1, under servers of this release.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+. tests/e2e/volumes/common.sh
+poll_interval=1 old=$(tests/support/old-release.sh 049ba3f7)
+
+runs_old_agent() {
+  local pid
+  pid=$(kybern dev list | awk -v name="$cluster" '/^[^ ]/ { own = $1 == name } own && $1 == "node-1" { print $5 }')
+  [ "/proc/$pid/exe" -ef "$cluster_dir/node-1/kybern" ]
+}
+
+start_cluster "${CLUSTER:-volold}" --servers 1 "--server-arg=--backup-target=$target"
+kybern snapshot key >"$scratch/recovery.key"
+dev stop node-1
+# A host runs the file `kybern` in its directory.
+install "$old" "$cluster_dir/node-1/kybern"
+dev start node-1
+eventually runs_old_agent
+kubectl cordon node-2
+create_site
+kubectl uncordon node-2
+
+say "both agents and restic read the old agent's backup"
+kybern volume backup -A
+check_site_with_restic
+for node in node-1 node-2; do
+  kybern volume restore -n site pages --to $node --node $node
+  has_site_files site $node
+done
+
+say "the volume moves in both directions, and each agent continues the other's backups"
+for node in node-2 node-1; do
+  kybern volume move -n site pages --to $node
+  expect_site site
+  kybern volume backup -n site pages
+done
+prints '3 of 3 backups are intact' kybern volume verify -n site pages
+
+say "a volume of k3s gets no empty backup, and a real one after the upgrade"
+mkdir "$scratch/k3s"
+seq 999 >"$scratch/k3s/numbers"
+create_k3s_volume imported node-1 "$scratch/k3s"
+fails kybern volume backup imported
+dev stop node-1
+rm "$cluster_dir/node-1/kybern"
+dev start node-1
+eventually kybern volume backup imported
+prints numbers kybern volume files imported
+say "passed in $SECONDS s"
