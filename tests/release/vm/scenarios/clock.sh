@@ -29,7 +29,7 @@ correct_clock() {
   kubectl rollout status deployment/web
   eventually serves
   eventually has_valid_kubelet_certificate
-  fails prints Pending kubectl get certificatesigningrequests
+  fails prints Pending kubectl get certificatesigningrequests 2>/dev/null
 }
 
 start_web
