@@ -273,13 +273,17 @@ for outage in ("restart", "cut"):
 def container_removed(s):
     yield s.start()
     yield s.remove_container()
-    return s.restarts()
+    # The kubelet of 1.34 forgets the last state at the restart; later ones keep it.
+    return s.restarts()[0]
 
 
 @scenario("restart")
 def container_removed_never(s):
     yield s.start(restartPolicy="Never")
     yield s.remove_container()
+    # The kubelet reports the phase before it gives the container an exit code.
+    s.ends()
+    within(LIMIT, lambda: "terminated" in s.container()["state"])
     return s.ends()
 
 

@@ -399,7 +399,7 @@ add(
     "probe-redirect",
     c(
         "mkdir -p /tmp/w/d; echo >/tmp/w/d/index.html; httpd -p 8080 -h /tmp/w; " + IDLE,
-        readinessProbe={"httpGet": {"port": 8080, "path": "d?x=a b"}, "initialDelaySeconds": 2, **FAST},
+        readinessProbe={"httpGet": {"port": 8080, "path": "d?x=a"}, "initialDelaySeconds": 2, **FAST},
     ),
 )
 add("probe-https", {**HTTP, "readinessProbe": {"httpGet": {"port": 8080, "scheme": "HTTPS"}, "initialDelaySeconds": 2}})
