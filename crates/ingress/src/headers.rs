@@ -11,19 +11,16 @@ use smol_str::SmolStr;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 
-/// Returns true for the headers that concern one connection, not the message.
-fn is_hop_by_hop(name: &str) -> bool {
-    matches!(
-        name,
-        "connection"
-            | "keep-alive"
-            | "proxy-connection"
-            | "proxy-authorization"
-            | "te"
-            | "transfer-encoding"
-            | "upgrade"
-    )
-}
+/// Hop-by-hop headers: they concern one connection, not the message.
+static HOP_BY_HOP: [HeaderName; 7] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    HeaderName::from_static("proxy-authorization"),
+    TE,
+    TRANSFER_ENCODING,
+    UPGRADE,
+];
 
 /// The protocols that carry further HTTP requests. After an upgrade to one of them, a client could reach any path of
 /// the backend.
@@ -103,11 +100,11 @@ impl ClientInfo {
 /// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request. Upgrades to
 /// another version of HTTP are declined, which a server may always do.
 pub(crate) fn requested_upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
-    let protocols = headers.get(UPGRADE).filter(|_| version == Version::HTTP_11)?;
     let has_upgrade_token = comma_separated_values(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
+    let protocols = headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11)?;
     let mut words = protocols.to_str().ok()?.split(|c: char| !c.is_ascii_alphanumeric());
     let is_http = words.any(|word| HTTP_PROTOCOLS.iter().any(|name| word.eq_ignore_ascii_case(name)));
-    (has_upgrade_token && !is_http).then(|| protocols.clone())
+    (!is_http).then(|| protocols.clone())
 }
 
 /// Returns true if a message has a transfer coding other than a single `chunked`. The proxy cannot decode such a body.
@@ -127,7 +124,7 @@ fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl
 /// Returns true for the headers that routes must not set. A wrong length would let one namespace's response spill
 /// into the next request on a connection that an outer proxy shares.
 pub(crate) fn affects_framing(name: &HeaderName) -> bool {
-    name == CONTENT_LENGTH || is_hop_by_hop(name.as_str())
+    name == CONTENT_LENGTH || HOP_BY_HOP.contains(name)
 }
 
 /// Replaces a header.
@@ -138,11 +135,15 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) -> Res
 
 /// Removes the headers that concern only the connection.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    let listed = comma_separated_values(headers, &CONNECTION).filter(|token| !is_hop_by_hop(token));
-    for name in Vec::from_iter(listed.filter_map(|token| token.parse::<HeaderName>().ok())) {
+    // Most messages have none of them, and comparing names is cheaper than hashing them.
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return;
+    }
+    let listed_names: Vec<HeaderName> =
+        comma_separated_values(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
+    for name in listed_names.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
-    remove_if(headers, is_hop_by_hop);
 }
 
 /// Prepares a client's request headers for the backend. Any forwarding headers that the client sent, such as
