@@ -34,7 +34,7 @@ ARGUMENTS = [
     "--global.sendAnonymousUsage=false",
 ]
 ADOPT = ["net", "adopt-traefik", *(f"--trust={name}" for name in os.environ.get("TRUST", "").split())]
-SAME, NAMED = "answer as with Traefik", "differ and are named"
+SAME, CLOSED, NAMED = "answer as with Traefik", "are served by neither", "differ and are named"
 
 
 def kubectl(objects: list[dict], *arguments: str) -> None:
@@ -106,7 +106,7 @@ def verdict(name: str, pairs: dict[Request, tuple[dict, dict]], is_named: bool) 
     different = {request: pair for request, pair in pairs.items() if pair[0] != pair[1]}
     bypassed = {own: (old, now) for own, (old, now) in different.items() if "backend" in now and "backend" not in old}
     if not different:
-        return SAME
+        return CLOSED if all(old["status"] == "404" for old, _ in pairs.values()) else SAME
     result = "LET A REFUSED REQUEST THROUGH" if bypassed else NAMED if is_named else "DIFFER"
     request, (old, now) = next(iter((bypassed or different).items()))
     print(f"[{result}] {name}in {len(different)} of {len(pairs)} requests, such as {request}")
@@ -167,7 +167,7 @@ def main() -> None:
     files = [Path(name) for name in names] or [HERE / "cases.yaml"]
     counts = sum((compare(traefik, file, number) for number, file in enumerate(files)), Counter())
     print(f"Of {counts.total()} sites:", ", ".join(f"{count} {result}" for result, count in counts.items()))
-    sys.exit(counts[SAME] == 0 or counts.total() != counts[SAME] + counts[NAMED])
+    sys.exit(counts[SAME] == 0 or counts.total() != counts[SAME] + counts[CLOSED] + counts[NAMED])
 
 
 if __name__ == "__main__":
