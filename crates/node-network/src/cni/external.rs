@@ -6,7 +6,8 @@ use super::config::CONFIG_FILE;
 use kybern_json::Value;
 use kybern_node_support::private_file::is_content_lost;
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 
@@ -93,10 +94,24 @@ fn remove_if_exists(file: &Path) -> io::Result<()> {
     std::fs::remove_file(file).map_err(file_error("remove", file))
 }
 
-/// Returns true if both paths are links to the same file, or files with the same content.
+/// Returns a script that runs `program`. A link would dangle in the container in which Multus looks for the plugin.
+fn launcher(program: &Path) -> Vec<u8> {
+    let mut script = b"#!/bin/sh\nexec '".to_vec();
+    for &byte in program.as_os_str().as_bytes() {
+        match byte {
+            b'\'' => script.extend_from_slice(br"'\''"),
+            _ => script.push(byte),
+        }
+    }
+    script.extend_from_slice(b"'\n");
+    script
+}
+
+/// Returns true if both paths lead to the same program, or are files with the same content.
 fn is_copy(first: &Path, second: &Path) -> bool {
     match (std::fs::read_link(first), std::fs::read_link(second)) {
         (Ok(first), Ok(second)) => first == second,
+        (Ok(program), Err(_)) => std::fs::read(second).is_ok_and(|content| content == launcher(&program)),
         (Err(_), Err(_)) => {
             let (first, second) = (std::fs::read(first), std::fs::read(second));
             first.is_ok_and(|content| second.is_ok_and(|other| content == other))
@@ -113,7 +128,10 @@ fn copy_network_config(from: &PluginDirs, to: &PluginDirs, config_name: &str) ->
         let target = to.bin_dir.join(plugin.file_name().unwrap_or_default());
         match std::fs::read_link(&plugin) {
             // Kybern's own plugin is a link to the Kybern binary, whose path may have changed.
-            Ok(program) => write_atomically(&target, |temp_file| symlink(&program, temp_file))?,
+            Ok(program) => write_atomically(&target, |temp_file| {
+                std::fs::write(temp_file, launcher(&program))?;
+                std::fs::set_permissions(temp_file, std::fs::Permissions::from_mode(0o755))
+            })?,
             // Existing plugins with the same names are kept.
             Err(_) if target.exists() => {}
             Err(_) => write_atomically(&target, |temp_file| std::fs::copy(&plugin, temp_file).map(drop))?,
@@ -173,6 +191,7 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::unix::fs::symlink;
 
     #[test]
     fn plugins_go_to_a_directory_that_the_runtime_searches() {
@@ -217,11 +236,12 @@ mod tests {
         fs::write(runtime_dirs.bin_dir.join("loopback"), "the distribution's").unwrap();
         fs::write(runtime_dirs.conf_dir.join("10-other.conflist"), "{}").unwrap();
         // The second iteration simulates an upgrade that has moved the program.
-        for program in ["/bin/true", "/bin/false"] {
+        for (program, quoted) in [("/bin/true", "'/bin/true'"), ("/it's $x", r"'/it'\''s $x'")] {
             fs::remove_file(agent_dirs.bin_dir.join("kybern")).unwrap();
             symlink(program, agent_dirs.bin_dir.join("kybern")).unwrap();
             copy_network_config(&agent_dirs, &runtime_dirs, FIRST_CONFIG_FILE).unwrap();
-            assert_eq!(fs::read_link(runtime_dirs.bin_dir.join("kybern")).unwrap(), Path::new(program));
+            let script = fs::read_to_string(runtime_dirs.bin_dir.join("kybern")).unwrap();
+            assert_eq!(script, format!("#!/bin/sh\nexec {quoted}\n"));
         }
         assert_eq!(fs::read_to_string(runtime_dirs.bin_dir.join("loopback")).unwrap(), "the distribution's");
         let mut config_files: Vec<_> =
