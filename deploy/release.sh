@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The steps of a release. The release workflow runs them, and tests/release/packaging/rehearsal.sh runs all but the last.
-#   deploy/release.sh build DIRECTORY [ARCH]    builds the portable packages; the image only for this machine's ARCH
+#   deploy/release.sh build DIRECTORY [ARCH]    builds the portable packages; for this machine's ARCH, it also trains
+#                                               the binary (profile-guided optimisation) and builds the image
 #   deploy/release.sh sign DIRECTORY TAG        checks the versions, and signs with the private key in RELEASE_KEY
 #   deploy/release.sh publish DIRECTORY TAG     needs GH_TOKEN, GITHUB_ACTOR and GITHUB_REPOSITORY
 set -euo pipefail
@@ -13,18 +14,29 @@ case ${1:-}/$# in
 esac
 cd "$here/.."
 
+# A Rust that rustup has not installed needs a matching llvm-profdata on the PATH.
+provide_llvm_profdata() {
+  local version
+  version=$(rustc --version --verbose | grep -Po '^LLVM version: \K\d+')
+  [[ $(llvm-profdata --version 2>/dev/null) == *"LLVM version $version."* ]] ||
+    rustup component add llvm-tools || die_downloading "llvm-profdata $version"
+}
+
 build() { # [ARCH]
-  local target=${1:-$(architecture)} kinds=(deb archive image)
+  local target=${1:-$(architecture)} arguments=(deb archive)
   deploy/setup.sh --no-build
-  if [ "$target" != "$(architecture)" ]; then
+  if [ "$target" = "$(architecture)" ]; then
+    provide_llvm_profdata
+    arguments+=(image --pgo)
+  else
     [ "$target" = arm64 ] || die "cannot build for $target on $(architecture)"
-    kinds=(deb archive)
+    say "this machine cannot train a binary for $target, so it is built without a profile"
     install_missing_packages qemu-user=qemu-aarch64 libstdc++6-arm64-cross=/usr/aarch64-linux-gnu/lib/libstdc++.so.6
     [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
       rustup target add aarch64-unknown-linux-gnu || die_downloading "Rust's standard library for arm64"
   fi
   cargo fetch --locked || die_downloading "the crates in Cargo.lock"
-  cargo xtask package "${kinds[@]}" --arch "$target" --out "$directory"
+  cargo xtask package "${arguments[@]}" --arch "$target" --out "$directory"
   # Signing writes one list for all architectures.
   rm "$directory/SHA256SUMS"
 }

@@ -41,6 +41,8 @@ for_each_suite() {
   "$1" volume-targets tests/e2e/volumes/targets.sh
   "$1" volume-old-agent tests/e2e/volumes/old-agent.sh
   "$1" volume-soak tests/e2e/volumes/soak.sh
+  "$1" counts check_counts
+  "$1" training cargo xtask bench training --seconds 1 --program "$kybern"
   "$1" compare compare_control_plane
   "$1" compare-controllers compare_controllers
   "$1" compare-nginx compare_nginx
@@ -64,6 +66,11 @@ for_each_suite() {
 build_packages() { rm -rf "$packages" && cargo xtask package "$@" --binary "$kybern" --out "$packages"; }
 test_container() { build_packages image && tests/e2e/dev/container.sh "$packages"/kybern-*-image-*.tar; }
 test_packages() { build_packages deb archive && tests/release/packaging/package.sh "$packages"; }
+
+check_counts() {
+  install_missing_packages valgrind=valgrind &&
+    KYBERN_PROFILE=dev cargo xtask bench counts --check "tests/bench/counts-$(architecture).txt"
+}
 
 # Prints the path of a program of Kubernetes: from the directory in KUBERNETES_PROGRAMS, or else downloaded: NAME
 kubernetes_program() {

@@ -14,11 +14,12 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 180
-    # The image's base layer needs mounts.
+    timeout-minutes: 300
+    # The image's base layer needs mounts. The training's cluster needs cgroups, and data outside an overlay.
     container:
       image: rust:1-bookworm
-      options: --privileged
+      options: --privileged --init --cgroupns host
+      volumes: [/var/lib/kybern]
     steps:
       - uses: actions/checkout@v4
         with:
