@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
 use kybern_api::certificates::{CONFIG_MAP, NAMESPACE};
 use kybern_api::environment::{Clock, IdGenerator, SystemClock, SystemIdGenerator};
+use kybern_api::error::Reason;
 use kybern_client::http::HttpTransport;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
@@ -15,7 +16,12 @@ use kybern_json::json;
 use kybern_roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
 use kybern_support::runtime::AsyncRuntime;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+
+/// How long to wait for the ConfigMap. The leader of a new cluster creates it through the API, once that is ready.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a `kybern secrets-encrypt` command.
 ///
@@ -56,9 +62,16 @@ fn config_maps() -> Resource {
 
 async fn send_request(api: Arc<dyn Transport>, request: &str) -> Result<()> {
     let path = ObjectPath { resource: &config_maps(), namespace: NAMESPACE, name: CONFIG_MAP, subresource: "" };
-    let result =
-        Writer::new(api, "kybern", 0).patch(path, MERGE_PATCH, &json!({ "data": { REQUEST_KEY: request } })).await;
-    result.map(drop).context("cannot request the rotation")
+    let (writer, patch) = (Writer::new(api, "kybern", 0), json!({ "data": { REQUEST_KEY: request } }));
+    let deadline = Instant::now() + CREATION_TIMEOUT;
+    loop {
+        match writer.patch(path, MERGE_PATCH, &patch).await {
+            Err(status) if status.reason == Reason::NotFound && Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            result => return result.map(drop).context("cannot request the rotation"),
+        }
+    }
 }
 
 /// The last printed status.
