@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait for the ConfigMap. The leader of a new cluster creates it through the API, once that is ready.
+/// How long to wait for the ConfigMap. A new cluster's server creates it through the API, once that is ready.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
