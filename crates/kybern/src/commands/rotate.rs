@@ -16,7 +16,8 @@ use kybern_json::json;
 use kybern_roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
 use kybern_support::runtime::AsyncRuntime;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How long to wait for the ConfigMap. A new cluster's server creates it through the API, once that is ready.
