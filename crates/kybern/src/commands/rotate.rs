@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait for the ConfigMap. A new cluster's server creates it through the API, once that is ready.
+/// Timeout for a new cluster to create the ConfigMap, which happens only after its API is ready.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 const DECISION_FILE: &str = "agent/default-kubelet-port";
 const OPEN: &str = "open";
 const CLOSED: &str = "closed";
-/// How long the start waits for the Nodes. After that, the port stays closed, and the next start decides.
+/// Timeout for listing the Nodes. If it expires, the port stays closed, and the agent tries again at its next start.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
