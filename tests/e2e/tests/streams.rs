@@ -3,17 +3,24 @@
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, free_port, http_get_ok, shell_pod, web_deployment};
 use std::time::Duration;
 
+/// A shell condition that holds once the process of [`release`] is gone. A container that ended earlier would kill that
+/// process, and kubectl would fail.
+const IS_RELEASED: &str = "[ -s /tmp/go ] && [ ! -e /proc/$(cat /tmp/go) ]";
+
+/// Lets the pod `p` go on, which waits for [`IS_RELEASED`].
+fn release(ns: &Namespace) {
+    ns.run(&["exec", "p", "--", "sh", "-c", "echo $$ >/tmp/go"]);
+}
+
 #[test]
 #[ignore = "needs tests/e2e/run.sh"]
 fn logs_support_limits_timestamps_follow_and_previous() {
     let ns = Namespace::new("logs");
-    ns.apply(
-        &shell_pod(
-            "p",
-            "for i in 1 2 3 4 5; do echo line $i; done; while [ ! -e /tmp/go ]; do sleep 0.1; done; echo last; exit 1",
-        )
-        .replace("restartPolicy: Never", "restartPolicy: OnFailure"),
+    // A restarted container has a new /tmp, so it waits again.
+    let script = format!(
+        "for i in 1 2 3 4 5; do echo line $i; done; until {IS_RELEASED}; do sleep 0.1; done; echo last; exit 1"
     );
+    ns.apply(&shell_pod("p", &script).replace("restartPolicy: Never", "restartPolicy: OnFailure"));
     ns.wait_until_ready("p");
     let logs = |args: &[&str]| {
         let mut logs_args = vec!["logs", "p"];
@@ -41,7 +48,7 @@ fn logs_support_limits_timestamps_follow_and_previous() {
     eventually("the existing lines arrive", || {
         ensure(log_follower.output_so_far() == "line 5\n", || log_follower.output_so_far())
     });
-    ns.run(&["exec", "p", "--", "touch", "/tmp/go"]);
+    release(&ns);
     eventually("the new lines arrive", || {
         ensure(log_follower.output_so_far() == "line 5\nlast\n", || log_follower.output_so_far())
     });
@@ -133,14 +140,14 @@ fn attach_connects_to_the_main_process() {
 #[ignore = "needs tests/e2e/run.sh"]
 fn attach_without_a_terminal_ends_with_a_container_that_has_one() {
     let ns = Namespace::new("attach-tty");
-    let manifest = shell_pod("p", "until [ -e /tmp/go ]; do echo tick; sleep 0.2; done; sleep 1");
+    let manifest = shell_pod("p", &format!("until {IS_RELEASED}; do echo tick; sleep 0.2; done"));
     ns.apply(&manifest.replace("    image:", "    stdin: true\n    tty: true\n    image:"));
     ns.wait_until_ready("p");
     let mut attach_process = ns.background(&["attach", "p"]);
     eventually("kubectl is attached", || {
         ensure(attach_process.output_so_far().contains("tick"), || attach_process.output_so_far())
     });
-    ns.run(&["exec", "p", "--", "touch", "/tmp/go"]);
+    release(&ns);
     eventually("kubectl exits", || ensure(attach_process.has_exited(), || "it is still attached".to_owned()));
 }
 
