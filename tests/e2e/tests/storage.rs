@@ -74,8 +74,10 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
         let remaining = ns.kubectl(&["get", "pvc", "-o", "name"])? + &run(&["get", "pv", "-o", "name"], None)?;
         ensure(!remaining.contains("data") && !remaining.contains(&volume), || remaining.clone())
     });
-    let annotations = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.annotations}"], None).unwrap();
-    assert!(!annotations.contains(&volume), "the nodes have released the volume: {annotations}");
+    eventually("the nodes have released the volume", || {
+        let annotations = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.annotations}"], None)?;
+        ensure(!annotations.contains(&volume), || annotations.clone())
+    });
 }
 
 #[test]
