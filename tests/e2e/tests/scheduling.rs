@@ -125,7 +125,11 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
 
     ns.apply(&pod("greater", &spec_with_host_port(&format!("priorityClassName: {}", high.0), &same_node)));
     ns.wait_until_ready("greater");
-    assert!(ns.run_expecting_error(&["get", "pod", "lesser"]).contains("NotFound"));
+    // The victim's host port is free once it has failed, which is before its node deletes it.
+    eventually("the victim is deleted", || {
+        let remaining = ns.kubectl(&["get", "pod", "lesser", "--ignore-not-found", "-o", "name"])?;
+        ensure(remaining.is_empty(), || remaining.clone())
+    });
     eventually("the victim has a Preempted event", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=Preempted"])?;
         ensure(events.contains("pod/lesser") && events.contains("Preempted by pod "), || events.clone())
