@@ -2,12 +2,12 @@
 
 use kybern_e2e::{Namespace, ensure, eventually, require_env, run_kybern, shell_pod};
 
-/// Runs a `kybern` command that must fail, and returns its standard output.
-fn run_failing(args: &[&str]) -> String {
+/// Runs a `kybern` command, and returns its standard output. Returns an error if the command succeeds.
+fn run_failing(args: &[&str]) -> anyhow::Result<String> {
     let program = std::env::var("KYBERN").expect("KYBERN");
     let output = std::process::Command::new(program).args(args).output().expect("kybern");
-    assert!(!output.status.success(), "kybern {args:?} should have failed");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    ensure(!output.status.success(), || format!("kybern {args:?} should have failed"))?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[test]
@@ -27,13 +27,13 @@ fn problems_are_explained_until_they_are_solved() {
     for command in ["status", "doctor"] {
         // Retry, because the crashing pod is not reported while its container is running.
         eventually("every problem is explained", || {
-            let report = run_failing(&[command]);
+            let report = run_failing(&[command])?;
             ensure(expected.iter().all(|line| report.contains(line)), || report.clone())
         });
     }
 
     ns.run(&["delete", "pods", "--all", "--now"]);
     let report = run_kybern(&["status", "--wait", "--timeout", "60s"]);
-    let report = report.unwrap_or_else(|error| panic!("{error:#}: {}", run_failing(&["status"])));
+    let report = report.unwrap_or_else(|error| panic!("{error:#}: {}", run_failing(&["status"]).unwrap_or_default()));
     assert!(report.contains("servers    3 of 3 ready") && report.contains("nodes      2 of 2 ready"), "{report}");
 }
