@@ -354,9 +354,9 @@ fn a_node_serves_the_kubelets_metrics_and_paths() {
 fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
     let ns = Namespace::new("outgrown");
     let spec = "restartPolicy: Never\nvolumes: [{ name: v, emptyDir: { sizeLimit: 1Mi } }]";
-    ns.apply(&pod("p", spec, "volumeMounts: [{ name: v, mountPath: /v }]"));
-    ns.wait_until_ready("p");
-    exec(&ns, "p", "dd if=/dev/zero of=/v/f bs=1M count=3");
+    // The container fills the volume itself, because the eviction could kill an exec that is still writing.
+    let manifest = pod("p", spec, "volumeMounts: [{ name: v, mountPath: /v }]");
+    ns.apply(&manifest.replace("while :;", "dd if=/dev/zero of=/v/f bs=1M count=3; while :;"));
     eventually_within("the pod is evicted", DEFAULT_TIMEOUT, || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}: {.status.message}")?;
         let expected = "Failed Evicted: Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\".";
