@@ -5,8 +5,9 @@ use kybern_e2e::{Namespace, ensure, eventually, require_env, run_dev, shell_pod}
 /// Returns three workloads: `db`, a database that writes its name once, records each start and has an in-memory volume;
 /// `once`, a pod that completes; and `half`, a pod in which one of the two containers completes.
 fn workloads() -> String {
-    let script = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \
-                 echo start >> /cache/starts; cat /config/word > /cache/word; sleep 3600";
+    // The test waits for /data/starts, so that file is written last.
+    let script = "[ -f /data/name ] || hostname > /data/name; echo start >> /cache/starts; \
+                 cat /config/word > /cache/word; echo start >> /data/starts; sleep 3600";
     format!(
         r#"
 apiVersion: v1
