@@ -26,6 +26,7 @@ pub mod informer_factory;
 pub mod kubeconfig;
 #[cfg(any(test, feature = "memory"))]
 pub mod memory;
+pub mod parallel;
 pub mod store;
 pub mod transport;
 pub mod typed;

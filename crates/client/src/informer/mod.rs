@@ -1,5 +1,6 @@
 //! An informer: lists and watches the selected objects of one resource to keep a local copy of them up to date.
 
+use crate::parallel::map_in_order;
 use crate::store::{Delta, ExtractFn, Index, Item, NamespacedName, Store};
 use crate::transport::{List, Resource, Selection, Transport, WatchEvent};
 use futures::StreamExt;
@@ -209,38 +210,41 @@ impl Informer {
         self.filter.as_ref().is_none_or(|filter| filter(object))
     }
 
-    fn build_item(&self, object: Object) -> Item {
-        let extract = self.extract.as_ref().map(|extract_fn| extract_fn(&object));
-        Item { object, extract }
-    }
-
     /// Replaces the store's contents with a new list, and publishes the differences.
+    ///
+    /// The new contents are built on a snapshot. A long list takes seconds, for which the lock would block the threads
+    /// of all readers. This also leaves the store intact if the extract function panics.
     async fn replace(&self, list: List) {
         // Only the caller's task changes the objects, so the snapshot stays current.
-        let old = self.store();
+        let mut store = self.store();
         let mut deleted_names: std::collections::BTreeSet<NamespacedName> =
-            old.iter().map(|i| NamespacedName::of(&i.object)).collect();
-        // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
-        let mut changed_items = Vec::new();
+            store.iter().map(|i| NamespacedName::of(&i.object)).collect();
+        let mut changed_objects = Vec::new();
         for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
             deleted_names.remove(&name);
             // A new schema changes the fields of a custom resource, but not its revision.
-            if old.get(&name).is_none_or(|i| i.object.revision != object.revision || i.object.bytes != object.bytes) {
-                changed_items.push(self.build_item(object));
+            if store.get(&name).is_none_or(|i| i.object.revision != object.revision || i.object.bytes != object.bytes) {
+                changed_objects.push(object);
             }
             // There may be many objects, and other tasks must run meanwhile.
             tokio::task::coop::consume_budget().await;
         }
-        drop(old);
-        let mut state = self.state.lock();
-        for item in changed_items {
-            state.insert_and_publish(item);
-        }
+        let (extract, mut deltas) = (self.extract.clone(), Vec::with_capacity(changed_objects.len()));
+        let build = move |object: Object| build_item(extract.as_ref(), object);
+        let insert = |item: Item| deltas.push(Delta { old: store.insert(item.clone()), new: Some(item) });
+        map_in_order(changed_objects, build, insert).await;
         for name in deleted_names {
-            state.remove_and_publish(&name);
+            deltas.push(Delta { old: store.remove(&name), new: None });
         }
-        state.store.reset_revision(list.revision);
+        store.reset_revision(list.revision);
+        let mut state = self.state.lock();
+        // Indexes may have been requested since the snapshot.
+        store.add_indexes_of(&state.store);
+        state.store = store;
+        for delta in deltas {
+            state.publish(delta);
+        }
         drop(state);
         self.count_change();
     }
@@ -260,7 +264,7 @@ impl Informer {
         match event {
             WatchEvent::Bookmark(revision) => state.store.advance_revision(revision),
             WatchEvent::Object(EventType::Added | EventType::Modified, object) if self.passes_filter(&object) => {
-                let new = self.build_item(object);
+                let new = build_item(self.extract.as_ref(), object);
                 state.insert_and_publish(new);
             }
             WatchEvent::Object(_, object) => {
@@ -271,6 +275,11 @@ impl Informer {
         drop(state);
         self.count_change();
     }
+}
+
+fn build_item(extract: Option<&ExtractFn>, object: Object) -> Item {
+    let extract = extract.map(|extract_fn| extract_fn(&object));
+    Item { object, extract }
 }
 
 impl State {

@@ -249,3 +249,30 @@ async fn watches_that_keep_expiring_relist_with_backoff() {
     let list_count = *server.list_count.lock();
     assert!((2..10).contains(&list_count), "{list_count} lists");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_list_appears_at_once_and_with_the_indexes_that_were_requested_meanwhile() {
+    const COUNT: usize = 1000;
+    let has_begun = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&has_begun);
+    let extract: ExtractFn = Arc::new(move |_: &Object| -> Extract {
+        flag.store(true, Ordering::Relaxed);
+        Arc::new(())
+    });
+    let fixture = Fixture::new();
+    for number in 0..COUNT {
+        fixture.create(&format!("c{number}")).await;
+    }
+    let (transport, resource) = (Arc::new(fixture.api.clone()), fixture.resource.clone());
+    let informer = Informer::start(transport, resource, Selection::default(), Some(extract), CancellationToken::new());
+    while !has_begun.load(Ordering::Relaxed) {
+        tokio::task::yield_now().await;
+    }
+    assert!(!informer.is_synced() && informer.store().is_empty());
+    informer.index_owners();
+    informer.add_index(Index::Computed { name: "all", values: |_| vec!["value".into()] });
+    let mut deltas = informer.subscribe();
+    informer.wait_for_sync().await;
+    assert_eq!(informer.store().held_names().len(), 3 * COUNT, "in the store and in both indexes");
+    assert_eq!(received_deltas(&mut deltas).len(), COUNT);
+}

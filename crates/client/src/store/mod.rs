@@ -267,6 +267,15 @@ impl Store {
             self.owners = Some(index);
         }
     }
+    /// Builds the indexes that only `other` has.
+    pub(crate) fn add_indexes_of(&mut self, other: &Self) {
+        if other.owners.is_some() {
+            self.index_owners();
+        }
+        for built in &other.indexes {
+            self.add_index(built.index);
+        }
+    }
     /// Adds an object and returns the one that it replaced.
     pub fn insert(&mut self, item: Item) -> Option<Item> {
         let name = NamespacedName::of(&item.object);
