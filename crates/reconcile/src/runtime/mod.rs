@@ -99,12 +99,15 @@ impl Runtime {
     /// Runs one controller until `cancel` is cancelled. Returns when all its tasks have ended.
     pub async fn run(&self, def: ControllerDef, cancel: CancellationToken) {
         let informers: Arc<[Arc<Informer>]> = def.watches.iter().map(|w| self.informers.all(&w.resource)).collect();
+        // An index that is requested before the list arrives is built along with it, without the informer's lock.
+        for (watch, informer) in def.watches.iter().zip(informers.iter()) {
+            informer.index_owners();
+            for index in &watch.indexes {
+                informer.add_index(*index);
+            }
+        }
         let wait_for_sync = async {
-            for (watch, informer) in def.watches.iter().zip(informers.iter()) {
-                informer.index_owners();
-                for index in &watch.indexes {
-                    informer.add_index(*index);
-                }
+            for informer in informers.iter() {
                 informer.wait_for_sync().await;
             }
         };
