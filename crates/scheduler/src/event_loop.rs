@@ -19,6 +19,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
+use kybern_client::parallel::map_in_order;
 use kybern_client::store::Delta;
 use smol_str::SmolStr;
 use std::any::Any;
@@ -107,17 +108,13 @@ impl Scheduler {
     /// Runs until it is dropped or the informers have stopped.
     pub(crate) async fn run(mut self, mut receivers: DeltaReceivers, mut servers_upgraded: BoxFuture<'static, ()>) {
         self.snapshot.objects.devices.skips_binding_conditions = (&mut servers_upgraded).now_or_never().is_none();
+        self.load(&mut receivers).await;
         loop {
             // Process all pending events before the next decision.
-            while let Ok((kind, delta)) = receivers.other_objects.try_recv() {
-                self.handle_other_object(kind, &delta);
-            }
-            while let Ok(delta) = receivers.nodes.try_recv() {
-                self.handle_node(&delta);
-            }
+            self.handle_pending_nodes_and_other_objects(&mut receivers);
             while let Ok(delta) = receivers.pods.try_recv() {
                 self.handle_pod(&delta);
-                // A new leader receives all pods at once, and other tasks must run meanwhile.
+                // There may be many changes, and other tasks must run meanwhile.
                 tokio::task::coop::consume_budget().await;
             }
             while let Some(join_result) = self.tasks.try_join_next() {
@@ -141,6 +138,23 @@ impl Scheduler {
                 }
                 else => return,
             }
+        }
+    }
+
+    /// Reads the objects that exist when the scheduler starts.
+    async fn load(&mut self, receivers: &mut DeltaReceivers) {
+        self.handle_pending_nodes_and_other_objects(receivers);
+        let deltas = Vec::from_iter(std::iter::from_fn(|| receivers.pods.try_recv().ok()));
+        let read = |delta: Delta| (read_new_pod(&delta), delta);
+        map_in_order(deltas, read, |(pod, delta)| self.apply_pod(&delta, pod)).await;
+    }
+
+    fn handle_pending_nodes_and_other_objects(&mut self, receivers: &mut DeltaReceivers) {
+        while let Ok((kind, delta)) = receivers.other_objects.try_recv() {
+            self.handle_other_object(kind, &delta);
+        }
+        while let Ok(delta) = receivers.nodes.try_recv() {
+            self.handle_node(&delta);
         }
     }
 
@@ -413,19 +427,17 @@ impl Scheduler {
     }
 
     fn handle_pod(&mut self, delta: &Delta) {
+        self.apply_pod(delta, read_new_pod(delta));
+    }
+
+    /// Applies a change to a pod. `pod` is the result of [`read_new_pod`].
+    fn apply_pod(&mut self, delta: &Delta, pod: Option<PodInfo>) {
         if let Some(old) = &delta.old
             && delta.new.as_ref().is_none_or(|new| new.object.metadata.uid != old.object.metadata.uid)
         {
             self.remove_pod(&old.object.metadata.uid);
         }
-        let Some(new) = &delta.new else { return };
-        let pod = match PodInfo::read(&new.object) {
-            Ok(pod) => pod,
-            Err(e) => {
-                tracing::warn!(pod = %new.object.metadata.key(), error = %e, "cannot read the pod");
-                return;
-            }
-        };
+        let Some(pod) = pod else { return };
         if pod.is_terminal {
             self.remove_pod(&pod.uid);
         } else if !pod.node.is_empty() {
@@ -473,6 +485,14 @@ impl Scheduler {
             self.handle_event(&ClusterEvent::AssignedPodRemoved(&pod));
         }
     }
+}
+
+/// Returns a pod's state after a change, unless the pod was deleted or cannot be read.
+fn read_new_pod(delta: &Delta) -> Option<PodInfo> {
+    let object = &delta.new.as_ref()?.object;
+    PodInfo::read(object)
+        .inspect_err(|e| tracing::warn!(pod = %object.metadata.key(), error = %e, "cannot read the pod"))
+        .ok()
 }
 
 /// Logs and counts a panic that occurred while a decision for a pod was carried out. Returns an error, so that the
