@@ -35,12 +35,14 @@ mod cases;
 pub use controllers::{AUTOSCALER, CLUSTER_DNS, GATEWAYS, LOAD_BALANCERS};
 use controllers::{Autoscaler, Settings, all_definitions, base_definitions, kind_dependent_definitions};
 pub use extracts::extract_fns;
+use k8s_openapi::api::core::v1::Pod;
 use kinds::ServedKinds;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::kind::{KindDef, ScalePaths};
 use kybern_api::net::ClusterCidrs;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::transport::{AggregatedResources, Resource};
+use kybern_client::typed;
 use kybern_client::write::Writer;
 use kybern_reconcile::def::{ControllerDef, Role, role};
 use kybern_reconcile::lease;
@@ -52,6 +54,7 @@ use std::time::Duration;
 pub use storage_migration::NAME as STORAGE_MIGRATOR;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The identity that the shared informers and the leader Lease use. The user name is `system:` followed by this name.
@@ -213,6 +216,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         let migrator = storage_migration::run(runtime.clone(), custom_kinds, aggregated_resources);
         tasks.spawn(cancel.clone().run_until_cancelled_owned(migrator));
     }
+    tasks.spawn(cancel.clone().run_until_cancelled_owned(log_pod_sync(runtime.informers.clone())));
     let autoscaler = Autoscaler::new(config.metrics);
     let kind_dependent_controllers = run_kind_dependent_controllers(
         runtime,
@@ -228,6 +232,14 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     });
     // This propagates a task's panic, so that the caller's supervisor counts it and restarts the controllers.
     tasks.join_all().await;
+}
+
+/// Logs how long the controllers of workloads wait before they can act. In a large cluster, the pods take longest.
+async fn log_pod_sync(informers: SharedInformerFactory) {
+    let (started_at, informer) = (Instant::now(), informers.all(&typed::resource::<Pod>()));
+    informer.wait_for_sync().await;
+    let (pods, elapsed_ms) = (informer.store().len(), started_at.elapsed().as_millis());
+    tracing::info!(pods, elapsed_ms, "the controllers have read all pods");
 }
 
 /// Runs the load balancer controller. Restarts it when the peer ports change, so that it checks all Services again.

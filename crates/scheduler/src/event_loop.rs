@@ -105,10 +105,15 @@ impl Scheduler {
         }
     }
 
-    /// Runs until it is dropped or the informers have stopped.
-    pub(crate) async fn run(mut self, mut receivers: DeltaReceivers, mut servers_upgraded: BoxFuture<'static, ()>) {
+    /// Runs until it is dropped or the informers have stopped. The informers were started at `started_at`.
+    pub(crate) async fn run(
+        mut self,
+        mut receivers: DeltaReceivers,
+        mut servers_upgraded: BoxFuture<'static, ()>,
+        started_at: Instant,
+    ) {
         self.snapshot.objects.devices.skips_binding_conditions = (&mut servers_upgraded).now_or_never().is_none();
-        self.load(&mut receivers).await;
+        self.load(&mut receivers, started_at).await;
         loop {
             // Process all pending events before the next decision.
             self.handle_pending_nodes_and_other_objects(&mut receivers);
@@ -142,11 +147,15 @@ impl Scheduler {
     }
 
     /// Reads the objects that exist when the scheduler starts.
-    async fn load(&mut self, receivers: &mut DeltaReceivers) {
+    async fn load(&mut self, receivers: &mut DeltaReceivers, started_at: Instant) {
+        let listed_ms = started_at.elapsed().as_millis();
         self.handle_pending_nodes_and_other_objects(receivers);
         let deltas = Vec::from_iter(std::iter::from_fn(|| receivers.pods.try_recv().ok()));
+        let (nodes, pods) = (self.snapshot.node_count(), deltas.len());
         let read = |delta: Delta| (read_new_pod(&delta), delta);
         map_in_order(deltas, read, |(pod, delta)| self.apply_pod(&delta, pod)).await;
+        let elapsed_ms = started_at.elapsed().as_millis();
+        tracing::info!(nodes, pods, listed_ms, elapsed_ms, "the scheduler has read the cluster's state");
     }
 
     fn handle_pending_nodes_and_other_objects(&mut self, receivers: &mut DeltaReceivers) {

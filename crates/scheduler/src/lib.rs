@@ -70,6 +70,7 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The name of the scheduler's identity (user `system:kube-scheduler`) and of its lease.
@@ -101,6 +102,7 @@ pub struct Config {
 
 /// Schedules pods until `cancel` is cancelled.
 pub async fn run(config: Config, cancel: CancellationToken) {
+    let started_at = Instant::now();
     let transport = (config.transports)(NAME);
     let writer = Writer::new(Arc::clone(&transport), NAME, config.term);
     let informers = SharedInformerFactory::new(Arc::clone(&transport), HashMap::new(), cancel.clone());
@@ -125,7 +127,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     };
     let binder = bind::Binder::new(writer, recorders, Arc::clone(&config.clock), bind_informers);
     let scheduler = Scheduler::new(binder, profiles, config.settings.backoff, config.ids, config.metrics);
-    cancel.run_until_cancelled(futures::future::join(lease, scheduler.run(receivers, config.servers_upgraded))).await;
+    let scheduling = scheduler.run(receivers, config.servers_upgraded, started_at);
+    cancel.run_until_cancelled(futures::future::join(lease, scheduling)).await;
 }
 
 /// Returns a filter that rejects the pending pods of other schedulers. Such a pod matters only once it has a node.
