@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
 use serde_json::Value;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -132,7 +133,7 @@ impl Soak<'_> {
         let start_time = Instant::now();
         fault(before.index)?;
         // A killed leader is the last one to be asked.
-        self.scale_probe(before.index + 1).await.context(label.to_owned())?;
+        let stages = self.scale_probe(before.index + 1, start_time).await.context(label.to_owned())?;
         let scaled_after = start_time.elapsed();
         for server in 0..SERVERS {
             retry("a server is ready", async |_| get(&self.api, server, "/readyz").await).await?;
@@ -143,23 +144,54 @@ impl Soak<'_> {
         let writes = if elections == 0 { after.writes - before.writes } else { after.writes };
         let details = format!("all ready after {ready_after:.1?}, elections: {elections}, leader's writes: {writes}");
         print_row(&format!("{label}, until a Deployment scales"), format!("{scaled_after:.1?}"), &details);
+        println!("    {stages}");
+        if elections > 0 {
+            self.print_take_over(after.index);
+        }
         ensure!(elections <= max_elections, "{label}: {elections} elections");
         Ok(())
     }
 
+    /// Prints what a server has logged about its latest take-over.
+    fn print_take_over(&self, server: usize) {
+        let path = self.cluster.host_dir(&format!("server-{}", server + 1)).join("kybern.log");
+        let log = std::fs::read_to_string(path).unwrap_or_else(|error| format!("cannot read the log: {error}"));
+        let lines: Vec<&str> = log.lines().collect();
+        let start = lines.iter().rposition(|line| line.contains("acquired leadership")).unwrap_or(0);
+        for (index, line) in lines.iter().enumerate().skip(start) {
+            if index == start || line.contains("have read all pods") || line.contains("has read the cluster") {
+                println!("    {line}");
+            }
+        }
+    }
+
     /// Adds a pod to a Deployment, and waits until it is ready. Tries the servers in turn, starting with `server`.
-    async fn scale_probe(&mut self, server: usize) -> Result<()> {
+    /// Describes how long after `start_time` each stage was seen.
+    async fn scale_probe(&mut self, server: usize, start_time: Instant) -> Result<String> {
         self.replicas += 1;
         let path = format!("{}/probe", workload::DEPLOYMENTS_PATH);
         let patch = Bytes::from(format!(r#"{{"spec":{{"replicas":{}}}}}"#, self.replicas));
+        let (written, created) = (OnceCell::new(), OnceCell::new());
+        // The longest time between two responses, in which the probe would not have noticed that the pod is ready.
+        let (last_response, longest_gap) = (Cell::new(None), Cell::new(Duration::ZERO));
         retry("a Deployment scales", async |attempt| {
             let mut connection = self.api.connect(server + attempt).await?;
             let response = connection.call("PATCH", &path, "application/merge-patch+json", patch.clone()).await?;
+            let elapsed = start_time.elapsed();
+            written.get_or_init(|| elapsed);
+            let gap = elapsed - last_response.replace(Some(elapsed)).unwrap_or(elapsed);
+            longest_gap.set(longest_gap.get().max(gap));
             let status = serde_json::from_slice::<Value>(&response)?["status"].take();
+            if status["replicas"] == self.replicas {
+                created.get_or_init(|| elapsed);
+            }
             ensure!(status["readyReplicas"] == self.replicas, "its status is {status}");
             Ok(())
         })
-        .await
+        .await?;
+        let [written, created] = [written, created].map(|stage| stage.into_inner().unwrap_or_default());
+        let gap = longest_gap.get();
+        Ok(format!("written after {written:.1?}, pod created after {created:.1?}, up to {gap:.1?} between responses"))
     }
 
     async fn leader(&self) -> Result<Leader> {
