@@ -2,6 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::keys::Keys;
+use crate::lock::Sightings;
 use anyhow::{Context, Result, bail};
 use aws_lc_rs::digest::{SHA256, digest};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, PersistentVolume, Secret};
@@ -34,6 +35,7 @@ pub struct Cluster {
     pub(crate) backups: Option<BackupConfig>,
     /// Tells this cluster from all others, even from one that was restored from its snapshot.
     pub(crate) id: String,
+    pub(crate) lock_sightings: Arc<Sightings>,
     storage: Option<Arc<dyn Storage>>,
 }
 
@@ -43,7 +45,7 @@ impl Cluster {
     pub fn new(api: ApiServer, clock: Arc<dyn Clock>, backups: Option<BackupConfig>, id: &str, term: u64) -> Self {
         let writer = Writer::new(Arc::new(api.transport(volume_manager_user(), COMPONENT)), COMPONENT, term);
         let id = hex::encode(&digest(&SHA256, id.as_bytes()).as_ref()[..8]);
-        Self { api, writer, clock, backups, id, storage: None }
+        Self { api, writer, clock, backups, id, lock_sightings: Arc::default(), storage: None }
     }
 
     /// Replaces the configured target with a model.

@@ -4,12 +4,11 @@ use super::retention::awaited;
 use super::{Leader, upkeep};
 use crate::catalog::Catalog;
 use crate::choice::Wanted;
-use crate::lock::with_lock;
-use crate::repository::Access;
+use crate::lock::{Purpose, with_lock};
 use anyhow::{Context, Result, ensure};
-use futures::TryFutureExt;
 use kybern_volume_api::request::RepositoryInfo;
 use kybern_volume_api::volume::{Backup, RepositoryId, Volume};
+use kybern_volume_jobs::Repository;
 use std::io::ErrorKind;
 
 pub(super) fn is_full(error: &anyhow::Error) -> bool {
@@ -25,8 +24,21 @@ pub(super) fn may_be_full(error: &anyhow::Error) -> bool {
 
 /// Deletes the backups with these IDs, and returns a message for the user. It is safe to repeat.
 pub(super) async fn delete(leader: &Leader, id: &RepositoryId, ids: &[String]) -> Result<String> {
-    let catalog = leader.cluster.catalog().await?;
-    let (repository, lists) = (catalog.open(id, Access::Full)?, catalog.history(id).await?);
+    let catalog = &leader.cluster.catalog().await?;
+    with_lock(&leader.cluster, catalog, id, Purpose::Free, move |repository| {
+        Box::pin(delete_from(leader, catalog, repository, id, ids))
+    })
+    .await
+}
+
+async fn delete_from(
+    leader: &Leader,
+    catalog: &Catalog,
+    repository: Repository,
+    id: &RepositoryId,
+    ids: &[String],
+) -> Result<String> {
+    let lists = catalog.history(id).await?;
     let all: Vec<&Backup> = lists.iter().flat_map(|list| &list.backups).collect();
     let volumes = leader.cluster.volumes().await?;
     ensure!(!is_being_restored(&volumes, id), "a restore is using these backups");
@@ -40,7 +52,7 @@ pub(super) async fn delete(leader: &Leader, id: &RepositoryId, ids: &[String]) -
     }
     tracing::info!(?id, ?ids, "deleting backups on request");
     // On a full target, only the second attempt succeeds.
-    unlist(leader, &catalog, &lists, ids)
+    unlist(leader, catalog, &lists, ids)
         .await
         .or_else(|error| if may_be_full(&error) { Ok(()) } else { Err(error) })?;
     leader.worker.forget(&repository, ids.to_vec()).await?;
@@ -50,7 +62,7 @@ pub(super) async fn delete(leader: &Leader, id: &RepositoryId, ids: &[String]) -
         && repository.storage.list("snapshots").await?.is_empty()
     {
         catalog.remove(id).await?;
-        upkeep::report(leader, &catalog, id, false).await?;
+        upkeep::report(leader, catalog, id, false).await?;
         if let Some(second) = leader.cluster.second_catalog().await? {
             super::mirror::remove(&second, id, ids)
                 .await
@@ -58,8 +70,8 @@ pub(super) async fn delete(leader: &Leader, id: &RepositoryId, ids: &[String]) -
         }
         return Ok("all backups are deleted".into());
     }
-    let freed = free_space(leader, &catalog, id, ids).await;
-    unlist(leader, &catalog, &lists, ids).await?;
+    let freed = free_space(leader, catalog, &repository, id, ids).await;
+    unlist(leader, catalog, &lists, ids).await?;
     leader.request_copy(id);
     let bytes = freed.context("the backups are deleted, but their space cannot be freed now")?;
     Ok(format!("deleted {} of {} backups, which freed {} MiB", ids.len(), all.len(), bytes >> 20))
@@ -83,10 +95,11 @@ fn is_being_restored(volumes: &[Volume], id: &RepositoryId) -> bool {
 pub(super) async fn free_space(
     leader: &Leader,
     catalog: &Catalog,
+    repository: &Repository,
     id: &RepositoryId,
     deleted: &[String],
 ) -> Result<u64> {
-    let (repository, lists) = (catalog.open(id, Access::Full)?, catalog.history(id).await?);
+    let lists = catalog.history(id).await?;
     ensure!(!catalog.is_shared(&lists, leader.cluster.clock.now()), "another cluster has used them in the last days");
     ensure!(!is_being_restored(&leader.cluster.volumes().await?, id), "a restore is using them");
     let snapshots = repository.storage.list("snapshots").await?;
@@ -97,6 +110,6 @@ pub(super) async fn free_space(
     }
     let total = |files: Vec<(String, u64)>| files.iter().map(|(_, size)| size).sum::<u64>();
     let before = total(repository.storage.list("data").await?);
-    with_lock(&leader.cluster, catalog, id, Box::pin(leader.worker.free_space(&repository).err_into())).await?;
+    leader.worker.free_space(repository).await?;
     Ok(before.saturating_sub(total(repository.storage.list("data").await?)))
 }

@@ -7,10 +7,9 @@ use super::retention::{UNRECORDED, is_abandoned, managed, outdated};
 use super::tasks::{Task, Tasks, repository_slot};
 use crate::catalog::Catalog;
 use crate::choice::{line_of, newest_first};
-use crate::lock::with_lock;
+use crate::lock::{Purpose, with_lock};
 use crate::repository::{Access, is_id};
 use anyhow::Result;
-use futures::TryFutureExt;
 use jiff::{SignedDuration, Timestamp};
 use kybern_backup::tiers::Retention;
 use kybern_volume_api::job::SavedSnapshot;
@@ -55,7 +54,7 @@ async fn run(leader: Arc<Leader>, id: RepositoryId, retention: Retention) -> Res
 async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<()> {
     let cluster = &leader.cluster;
     let (catalog, now) = (cluster.catalog().await?, cluster.clock.now());
-    let (repository, mut lists) = (catalog.open(id, Access::Full)?, catalog.history(id).await?);
+    let (repository, mut lists) = (catalog.open(id, Access::Read)?, catalog.history(id).await?);
     let own = managed(cluster, &catalog, &lists).first().map(|&list| list.clone());
     let is_daily = own.as_ref().is_some_and(|own| is_check_due(own, now));
     if is_damaged || is_daily || has_damage(&lists) {
@@ -78,15 +77,19 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
         }
     }
     let Some(own) = own else { return Ok(()) };
-    let exists = match remove_outdated(leader, &catalog, own.clone(), retention).await {
+    let exists = match apply_retention(leader, &catalog, &own, retention).await {
         // The first attempt has made room for the lists.
-        Err(error) if is_full(&error) => remove_outdated(leader, &catalog, own, retention).await?,
+        Err(error) if is_full(&error) => apply_retention(leader, &catalog, &own, retention).await?,
         result => result?,
     };
     if exists && is_daily && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
-        with_lock(cluster, &catalog, id, Box::pin(leader.worker.prune(&repository, PRUNE_GRACE).err_into())).await?;
+        with_lock(cluster, &catalog, id, Purpose::Prune, move |repository| Box::pin(prune(leader, repository))).await?;
     }
     Ok(())
+}
+
+async fn prune(leader: &Leader, repository: Repository) -> Result<()> {
+    Ok(leader.worker.prune(&repository, PRUNE_GRACE).await?)
 }
 
 fn has_damage(lists: &[RepositoryInfo]) -> bool {
@@ -94,9 +97,22 @@ fn has_damage(lists: &[RepositoryInfo]) -> bool {
 }
 
 /// Applies the retention, and records the daily run in the list `own`. Returns false if the repository is gone.
+async fn apply_retention(
+    leader: &Leader,
+    catalog: &Catalog,
+    own: &RepositoryInfo,
+    retention: Retention,
+) -> Result<bool> {
+    with_lock(&leader.cluster, catalog, &own.id, Purpose::Free, move |repository| {
+        Box::pin(remove_outdated(leader, catalog, repository, own.clone(), retention))
+    })
+    .await
+}
+
 async fn remove_outdated(
     leader: &Leader,
     catalog: &Catalog,
+    repository: Repository,
     mut own: RepositoryInfo,
     retention: Retention,
 ) -> Result<bool> {
@@ -142,14 +158,14 @@ async fn remove_outdated(
     // A full target takes no list until something is removed. After other failures, the lists would name lost backups.
     if !unused.is_empty() && result.as_ref().err().is_none_or(is_full) {
         tracing::info!(volume = id.volume, ?unused, "removing backups that the retention no longer covers");
-        leader.worker.forget(&catalog.open(id, Access::Full)?, unused.clone()).await?;
+        leader.worker.forget(&repository, unused.clone()).await?;
         // Services report a full bucket in many ways, so any failed write ends the grace period.
         let is_failing = volumes.iter().any(|volume| {
             volume.repository() == *id
                 && volume.status.backup_error.as_ref().is_some_and(|error| error.contains("cannot write"))
         });
         if (is_failing || result.is_err())
-            && let Err(error) = free_space(leader, catalog, id, &unused).await
+            && let Err(error) = free_space(leader, catalog, &repository, id, &unused).await
         {
             tracing::warn!(volume = id.volume, "cannot free the space of removed backups: {error:#}");
         }
@@ -172,26 +188,27 @@ pub(super) async fn check(
     lists: &[RepositoryInfo],
     reads_all: bool,
 ) -> Result<bool> {
-    let repository = catalog.open(id, Access::Full)?;
-    let work = Box::pin(mark_damage(leader, catalog, &repository, lists, reads_all));
-    with_lock(&leader.cluster, catalog, id, work).await
+    with_lock(&leader.cluster, catalog, id, Purpose::Check, move |repository| {
+        Box::pin(mark_damage(leader, catalog, repository, lists, reads_all))
+    })
+    .await
 }
 
 async fn mark_damage(
     leader: &Leader,
     catalog: &Catalog,
-    repository: &Repository,
+    repository: Repository,
     lists: &[RepositoryInfo],
     reads_all: bool,
 ) -> Result<bool> {
     let index = day_of(leader.cluster.clock.now());
     let subset = if reads_all { Subset::ALL } else { Subset { index, count: CHECK_SHARES } };
-    let mut report = match leader.worker.check(repository, subset).await {
+    let mut report = match leader.worker.check(&repository, subset).await {
         Err(error) if error.kind == kybern_volume_jobs::ErrorKind::NotFound => CheckReport::default(),
         result => result?,
     };
     if !reads_all && !report.damaged_files.is_empty() {
-        report = leader.worker.check(repository, Subset::ALL).await?;
+        report = leader.worker.check(&repository, Subset::ALL).await?;
     }
     let (files, mut has_new_damage) = (repository.storage.list("snapshots").await?, false);
     for known in lists {

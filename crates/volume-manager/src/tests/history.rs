@@ -3,7 +3,7 @@
 use super::lab::Lab;
 use super::{filled_from, lab_with_backup, on_first_node, repository};
 use crate::leader::orders;
-use crate::lock::{LIFETIME, with_lock};
+use crate::lock::{LIFETIME, Purpose, with_lock};
 use crate::{Catalog, Cluster};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kybern_api::feature_level;
@@ -132,28 +132,29 @@ async fn a_verify_is_refused_until_the_lock_of_another_cluster_is_released_or_ex
     let list = RepositoryInfo { id: id.clone(), cluster: other.id.clone(), ..RepositoryInfo::default() };
     catalog.save(&list).await.unwrap();
     lab.start_leader();
-    let is_refused = async || {
-        let name = orders::submit(&lab.cluster, &Order::Verify(id.clone())).await.unwrap();
+    let is_refused = async |order: Order| {
+        let name = orders::submit(&lab.cluster, &order).await.unwrap();
         let result = wait_until("the order ends", async || {
             orders::result(&lab.cluster, &name).await.unwrap().ok_or(json!(null))
         });
         result.await.is_err_and(|message| message.contains("another cluster"))
     };
-    with_lock(&other, &catalog, &id, Box::pin(async { Ok(()) })).await.unwrap();
-    assert!(!is_refused().await);
+    with_lock(&other, &catalog, &id, Purpose::Prune, |_| Box::pin(async { Ok(()) })).await.unwrap();
+    assert!(!is_refused(Order::Verify(id.clone())).await);
 
     let (started, has_started) = tokio::sync::oneshot::channel();
-    let prune = Box::pin(async {
+    let prune = async {
         started.send(()).unwrap();
         std::future::pending::<anyhow::Result<()>>().await
-    });
+    };
     tokio::select! {
-        result = with_lock(&other, &catalog, &id, prune) => panic!("the prune has ended: {result:?}"),
+        result = with_lock(&other, &catalog, &id, Purpose::Prune, |_| Box::pin(prune)) => panic!("the prune has ended: {result:?}"),
         _ = has_started => {}
     }
-    assert!(is_refused().await);
+    assert!(is_refused(Order::Verify(id.clone())).await);
+    assert!(is_refused(Order::Delete(id.clone(), Vec::new())).await);
     lab.server.clock.advance(LIFETIME);
-    assert!(!is_refused().await);
+    assert!(!is_refused(Order::Verify(id.clone())).await);
 }
 
 #[tokio::test]

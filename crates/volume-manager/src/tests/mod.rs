@@ -4,6 +4,7 @@ mod agent;
 mod choice;
 mod history;
 mod lab;
+mod lock;
 
 use crate::keys::Keys;
 use crate::leader::retention::is_abandoned;
