@@ -4,6 +4,7 @@ use super::{DIRECTORY_ENV, SEED_ENV, faults};
 use crate::disk::HOLDS_FEW_ROWS;
 use crate::known_bugs::{self, KnownBug};
 use parking_lot::Mutex;
+use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -22,6 +23,7 @@ const MAX_RUNS: u64 = 100;
 
 /// Seconds after which a run is killed. A run usually takes one or two seconds.
 const TIMEOUT_SECONDS: &str = "120";
+const SIGKILL: i32 = 9;
 
 /// Environment variables for the soak test: its duration in minutes, and the first seed.
 const MINUTES_ENV: &str = "KYBERN_SOAK_MINUTES";
@@ -32,6 +34,9 @@ pub(super) const REPORT_PREFIX: &str = "SIMULATION ";
 
 /// Prefix of the report for a run whose history is incomplete; see [`crate::testing::histories::Failure`].
 const INCONCLUSIVE: &str = "inconclusive: ";
+
+/// Prefix of the failure of a run that was killed. A busy machine can cause that, so it does not reveal a known bug.
+const KILLED: &str = "killed";
 
 /// The entry point of one seed's process, not a real test.
 #[test]
@@ -78,6 +83,9 @@ pub(super) fn run_as_child(test: &str, seed: u64, bug: Option<KnownBug>) -> Resu
     let report = output.split_once(REPORT_PREFIX).map_or(&*output, |(_, report)| report);
     // After a success, keep only the first line. The remaining lines contain the run's duration, which varies.
     let first_lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
+    if child.status.signal() == Some(SIGKILL) {
+        return Err(format!("{KILLED}, probably at the limit of {TIMEOUT_SECONDS} s: {}", first_lines(20)));
+    }
     if child.status.success() { Ok(first_lines(1)) } else { Err(format!("{}: {}", child.status, first_lines(20))) }
 }
 
@@ -135,7 +143,8 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Simulates with a bug switched on until a run fails. Returns the number of runs needed, and the failure message.
 fn find_bug(bug: KnownBug) -> Option<(u64, String)> {
-    let find_with = |seed| simulate(seed, Some(bug)).err().filter(|finding| !finding.contains(INCONCLUSIVE));
+    let is_finding = |failure: &String| !failure.contains(INCONCLUSIVE) && !failure.starts_with(KILLED);
+    let find_with = |seed| simulate(seed, Some(bug)).err().filter(is_finding);
     (1..=MAX_RUNS).find_map(|seed| Some((seed, find_with(seed)?)))
 }
 
