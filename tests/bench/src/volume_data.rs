@@ -12,7 +12,7 @@ use kybern_harness::report::print_row;
 use kybern_volume_jobs::{BackupVolume, Capture, Observer, Repository, Restore, Snapshot, Worker};
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -25,6 +25,8 @@ const MIXED_FILES: &[(u64, u64)] = &[(20, 125_000_000), (400, 5_000_000), (10_00
 const SMALL_FILES: &[(u64, u64)] = &[(200_000, 2_000)];
 const DATABASE_BYTES: u64 = 1_000_000_000;
 const PAGE_BYTES: u64 = 8192;
+/// The wait before a backup, because files that were written in the last second count as changing.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// Runs all measurements with `percent` of the full amount of data.
 pub(super) async fn run(percent: u64) -> Result<()> {
@@ -41,11 +43,30 @@ pub(super) async fn run(percent: u64) -> Result<()> {
             }
         }
         println!("\n{files} files, {} MB", bytes / 1_000_000);
-        // Files that were written in the last second count as changing.
-        sleep(Duration::from_secs(2)).await;
+        sleep(SETTLING_TIME).await;
         bench.compare().await?;
     }
     Bench::new().await?.measure_pauses(DATABASE_BYTES * percent / 100).await
+}
+
+/// Backs up, restores and moves a volume, as part of the training workload.
+pub(super) async fn train() -> Result<()> {
+    let mut bench = Bench::new().await?;
+    // A worker is killed after its result, and so before it writes its profile. The script takes that signal instead.
+    let script = bench.path("worker.sh");
+    std::os::unix::fs::symlink(&bench.worker.program, bench.path("worker"))?;
+    fs::write(&script, "#!/bin/sh\n\"${0%.sh}\" \"$@\"\nexit\n")?;
+    fs::set_permissions(&script, PermissionsExt::from_mode(0o755))?;
+    bench.worker.program = script;
+    for number in 0..1_000 {
+        let size = if number % 333 == 0 { 9_000_000 } else { 300 + number * 17 };
+        write_file(&bench.path(&format!("volume/{}/{number}", number % 7)), size, number)?;
+    }
+    sleep(SETTLING_TIME).await;
+    bench.backup("volume").await?;
+    let snapshot = bench.backup("volume").await?;
+    bench.worker.restore(&bench.repository, Restore::new(&snapshot.id, bench.path("restored")), &bench).await?;
+    bench.transfer().await
 }
 
 /// Writes data without duplicates. Every second file compresses to about a half.

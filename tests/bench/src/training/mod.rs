@@ -2,13 +2,13 @@
 //! rather than speed, so the workload has to cover everything that real clusters do often.
 //!
 //! Requests, rollouts, sites and DNS queries have inputs of their own, so that the benchmarks do not measure a binary
-//! that was tuned for theirs. Only the parts for extensions and for etcd's API reuse a benchmark.
+//! that was tuned for theirs. Only the parts for extensions, etcd's API and volumes reuse code of a benchmark.
 
 mod requests;
 mod sites;
 
 use crate::node_traffic::Daemon;
-use crate::{cluster, extend, store};
+use crate::{cluster, extend, store, volume_data};
 use anyhow::{Context, Result, ensure};
 use kybern_harness::client::ApiClient;
 use kybern_harness::cluster::{Cluster, ClusterConfig};
@@ -23,6 +23,7 @@ const SIMULATED_NODES: usize = 12;
 /// Fails if a request is rejected, or if `LLVM_PROFILE_FILE` is `DIRECTORY/%p.profraw` and a process writes no profile.
 pub fn run(seconds: u64) -> Result<()> {
     let (runtime, phase) = (super::runtime()?, Duration::from_secs(seconds));
+    runtime.block_on(volume_data::train())?;
     let extra_create_args = vec![store::ETCD_API_ARG.to_owned()];
     let cluster =
         Cluster::create_with(ClusterConfig { servers: 3, extra_create_args, ..ClusterConfig::new("training")? })?;
@@ -33,6 +34,7 @@ pub fn run(seconds: u64) -> Result<()> {
     runtime.block_on(requests::run(&cluster, &api, phase))?;
     runtime.block_on(extend::train(&cluster, &api, Duration::from_secs(1)))?;
     runtime.block_on(store::train(&cluster, &api))?;
+    save_and_restart(&cluster)?;
     let pattern = std::env::var_os("LLVM_PROFILE_FILE").map(PathBuf::from);
     stop(&cluster, pattern.as_deref().and_then(Path::parent))
 }
@@ -50,6 +52,18 @@ fn roll_out(cluster: &Cluster, replicas: u64) -> Result<()> {
     ] {
         println!("kubectl {command}");
         cluster.kubectl(&Vec::from_iter(command.split(' ')))?;
+    }
+    Ok(())
+}
+
+/// Saves a snapshot. Then restarts each server, so that it loads its store and another one takes over.
+fn save_and_restart(cluster: &Cluster) -> Result<()> {
+    let file = cluster.host_dir("training.snapshot").display().to_string();
+    cluster.kybern(&["snapshot", "save", &file, "--kubeconfig", &cluster.kubeconfig])?;
+    for number in 1..=cluster.servers.len() {
+        let server = format!("server-{number}");
+        cluster.dev(&["stop", &server])?;
+        cluster.dev(&["start", &server])?;
     }
     Ok(())
 }
