@@ -72,10 +72,11 @@ CONFIG
 
 # Unpacks Debian packages into the cache, once, and prints the directory: SUITE NAME PACKAGE...
 debian_files() {
-  local directory=$KYBERN_CACHE/$2
-  if [ ! -d "$directory/usr" ]; then
+  local directory=$KYBERN_CACHE/$2 contents="$1 ${*:3}"
+  if [ "$(cat "$directory/.packages" 2>/dev/null)" != "$contents" ]; then
     rm -rf "$directory" "$directory.partial"
-    unpack_debian_packages "$1" "$directory.partial" "${@:3}" && mv -T "$directory.partial" "$directory" || return
+    unpack_debian_packages "$1" "$directory.partial" "${@:3}" || return
+    echo "$contents" >"$directory.partial/.packages" && mv -T "$directory.partial" "$directory" || return
   fi
   echo "$directory"
 }

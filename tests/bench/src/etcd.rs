@@ -10,6 +10,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kybern_harness::client::tls_config;
 use kybern_harness::process;
+use kybern_harness::programs::{command_stdout, script};
 use kybern_harness::report::print_row;
 use kybern_harness::wait::Poll;
 use rcgen::{CertifiedKey, KeyPair};
@@ -127,16 +128,8 @@ fn get_request(i: u64) -> Bytes {
 
 /// Returns the path of etcd. On first use, downloads Debian's package and unpacks it in `KYBERN_CACHE`.
 pub(super) fn program_path() -> Result<PathBuf> {
-    let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
-    let dir = Path::new(&cache).join("etcd");
-    let program = dir.join("usr/bin/etcd");
-    if !program.exists() {
-        std::fs::create_dir_all(&dir)?;
-        let script = "apt-get download etcd-server && dpkg -x etcd-server_*.deb . && rm -f ./*.deb";
-        let output = Command::new("sh").args(["-c", script]).current_dir(&dir).output()?;
-        ensure!(output.status.success(), "cannot download Debian's etcd-server package");
-    }
-    Ok(program)
+    let root = command_stdout(script("tests/support/debian-packages.sh").args(["bookworm", "etcd-server"]))?;
+    Ok(Path::new(root.trim_end()).join("usr/bin/etcd"))
 }
 
 /// Starts three members. If a self-signed certificate is given, the members and their clients use TLS.

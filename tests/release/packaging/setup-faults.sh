@@ -33,6 +33,13 @@ echo whole >"$work/published"
 download 2>/dev/null
 cmp "$work/published" "$work/program"
 
+say "testing a cached directory that lacks a package"
+unpack_debian_packages() { mkdir -p "$2/usr" && (cd "$2/usr" && touch "${@:3}") && echo >>"$work/downloads"; }
+debian_files bookworm tool server >/dev/null
+[ -e "$(debian_files bookworm tool server client)/usr/client" ] || die "the second package was not unpacked"
+debian_files bookworm tool server client >/dev/null
+[ "$(wc -l <"$work/downloads")" = 2 ] || die "the same packages were downloaded again"
+
 say "testing that down.sh finds the program that up.sh used"
 stand_in id 'echo 0'
 stand_in other-build 'echo "$*"'
