@@ -15,8 +15,9 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::from_iter(super::volume_history::find_unclaimed(state));
     for claim in state.list("persistentvolumeclaims").iter().filter(|claim| claim["status"]["phase"] == "Bound") {
         let Some(volume) = volume_of(claim, state).and_then(Volume::from_object) else { continue };
-        let findings =
-            [explain_fill(&volume), explain_size(&volume), explain_backup(&volume, state.now), explain_copy(&volume)];
+        // An unreachable target is one problem.
+        let backups = explain_backup(&volume, state.now).or_else(|| explain_upkeep(&volume));
+        let findings = [explain_fill(&volume), explain_size(&volume), backups, explain_copy(&volume)];
         for (cause, remedy) in findings.into_iter().flatten().chain(super::volume_history::explain(&volume, state.now))
         {
             let problem = Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy);
@@ -59,6 +60,14 @@ fn explain_copy(volume: &Volume) -> Option<(String, String)> {
     Some((
         format!("has backups that cannot be copied to the second target: {error}"),
         "fix the cause; the cluster keeps trying".into(),
+    ))
+}
+
+fn explain_upkeep(volume: &Volume) -> Option<(String, String)> {
+    let error = truncate_message(volume.status.backup_due.and(volume.status.upkeep_error.as_deref())?);
+    Some((
+        format!("has backups that cannot be checked or pruned: {error}"),
+        "fix the cause; this report ends after the next daily check".into(),
     ))
 }
 
@@ -108,6 +117,9 @@ mod tests {
             (json!({"backupDue": now, "backupError": "full", "lastGoodBackup": early}), "full, and its last good"),
             (json!({"backupDue": now, "lastBackup": {"snapshot": {"inconsistent": "busy"}}}), "not consistent (busy)"),
             (json!({"copyError": "full"}), "second target: full"),
+            (json!({"backupDue": now, "upkeepError": "locked"}), "checked or pruned: locked"),
+            (json!({"backupDue": now, "upkeepError": "away", "backupError": "away"}), "cannot be backed up"),
+            (json!({"upkeepError": "from before the target was removed"}), ""),
             (json!({"backupError": "from before the claim opted out"}), ""),
         ] {
             let metadata =

@@ -199,6 +199,10 @@ pub struct VolumeStatus {
     pub move_error: Option<String>,
     /// The reason why the last attempt to copy the backups to the second target failed.
     pub copy_error: Option<String>,
+    /// The first failure to check or prune the backups since the last daily run that succeeded.
+    pub upkeep_failing_since: Option<Timestamp>,
+    /// The reason for the last such failure, once they have lasted for a day.
+    pub upkeep_error: Option<String>,
     /// The progress of the running operation.
     pub progress: Option<Progress>,
     /// The reason why the claim's own schedule is not used.

@@ -7,6 +7,7 @@ use super::retention::{UNRECORDED, is_abandoned, managed, outdated};
 use super::tasks::{Task, Tasks, repository_slot};
 use crate::catalog::Catalog;
 use crate::choice::{line_of, newest_first};
+use crate::jobs::explain;
 use crate::lock::{Purpose, with_lock};
 use crate::repository::{Access, is_id};
 use anyhow::Result;
@@ -48,10 +49,32 @@ async fn run(leader: Arc<Leader>, id: RepositoryId, retention: Retention) -> Res
     let is_damaged = leader.pending_upkeep.lock().remove(&id).unwrap_or_default();
     let result = maintain(&leader, &id, retention, is_damaged).await;
     leader.request_copy(&id);
-    result.map(|()| Duration::ZERO).inspect_err(|_| leader.request_upkeep(id, is_damaged))
+    let published = match &result {
+        // This run may have left out the step that fails.
+        Ok(false) => Ok(()),
+        result => publish(&leader, &id, result.as_ref().err().map(explain)).await,
+    };
+    result.inspect_err(|_| leader.request_upkeep(id, is_damaged)).and(published).map(|()| Duration::ZERO)
 }
 
-async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<()> {
+/// Records a run's result in the status of a repository's volumes.
+async fn publish(leader: &Leader, id: &RepositoryId, error: Option<String>) -> Result<()> {
+    let now = leader.cluster.clock.now();
+    let change = |Volume { status, .. }: &mut Volume| {
+        let since = status.upkeep_failing_since.map_or(now, |since| since.min(now));
+        status.upkeep_failing_since = error.is_some().then_some(since);
+        status.upkeep_error = error.clone().filter(|_| now.duration_since(since) >= DAY);
+    };
+    for volume in leader.cluster.volumes().await? {
+        if volume.repository() == *id {
+            leader.cluster.update(&volume.name, &change).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns false if the daily check and prune were not due.
+async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<bool> {
     let cluster = &leader.cluster;
     let (catalog, now) = (cluster.catalog().await?, cluster.clock.now());
     let (repository, mut lists) = (catalog.open(id, Access::Read)?, catalog.history(id).await?);
@@ -76,7 +99,7 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
             catalog.change(list, adopt).await?;
         }
     }
-    let Some(own) = own else { return Ok(()) };
+    let Some(own) = own else { return Ok(true) };
     let exists = match apply_retention(leader, &catalog, &own, retention).await {
         // The first attempt has made room for the lists.
         Err(error) if is_full(&error) => apply_retention(leader, &catalog, &own, retention).await?,
@@ -85,7 +108,7 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
     if exists && is_daily && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
         with_lock(cluster, &catalog, id, Purpose::Prune, move |repository| Box::pin(prune(leader, repository))).await?;
     }
-    Ok(())
+    Ok(is_daily)
 }
 
 async fn prune(leader: &Leader, repository: Repository) -> Result<()> {

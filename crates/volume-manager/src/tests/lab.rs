@@ -1,6 +1,6 @@
 //! An API server with a leader and two simulated nodes, on which a volume's content is one string.
 
-use crate::{Cluster, SnapshotSaver, VolumeMetrics};
+use crate::{Cluster, Maintenance, SnapshotSaver, VolumeMetrics};
 use aws_lc_rs::digest::{SHA256, digest};
 use futures::TryFutureExt;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Secret};
@@ -48,13 +48,16 @@ impl Lab {
     }
 
     pub(super) fn start_leader(&self) {
+        // The simulated repositories are not in restic's format, so they get no upkeep.
+        self.start_leader_with(Arc::new(Worker { program: self.target.path().join("no-worker"), ..Worker::default() }));
+    }
+
+    pub(super) fn start_leader_with(&self, worker: Arc<dyn Maintenance>) {
         let Cluster { api, clock, backups, .. } = &self.cluster;
         let cluster = Cluster::new(api.clone(), clock.clone(), backups.clone(), "lab", 0);
-        // The simulated repositories are not in restic's format, so they get no upkeep.
-        let worker = Worker { program: self.target.path().join("no-worker"), ..Worker::default() };
-        tokio::spawn(async move {
-            crate::run(cluster, Arc::new(worker), Arc::new(NoSnapshots), &VolumeMetrics::default()).await
-        });
+        tokio::spawn(
+            async move { crate::run(cluster, worker, Arc::new(NoSnapshots), &VolumeMetrics::default()).await },
+        );
     }
 
     /// Creates a claim and a volume, both called `name`. Unless it is to be filled, the volume has files on `n0`.

@@ -5,6 +5,7 @@ mod choice;
 mod history;
 mod lab;
 mod lock;
+mod upkeep;
 
 use crate::keys::Keys;
 use crate::leader::retention::is_abandoned;

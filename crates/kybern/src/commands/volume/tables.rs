@@ -69,6 +69,7 @@ pub fn state(volume: &Volume) -> String {
         labelled("invalid schedule", &status.schedule_error),
         status.notices.iter().rfind(|notice| notice.is_open(SystemClock::default().now())).map(|n| n.text.clone()),
         labelled("not in the second target", &status.copy_error),
+        status.backup_due.and(labelled("not checked or pruned", &status.upkeep_error)),
         labelled("move failed", &status.move_error),
         (status.used_bytes > Some(volume.requested_bytes)).then(|| "larger than requested".into()),
     ];
