@@ -74,9 +74,10 @@ CONFIG
 debian_files() {
   local directory=$KYBERN_CACHE/$2 contents="$1 ${*:3}"
   if [ "$(cat "$directory/.packages" 2>/dev/null)" != "$contents" ]; then
-    rm -rf "$directory" "$directory.partial"
+    rm -rf "$directory.partial"
     unpack_debian_packages "$1" "$directory.partial" "${@:3}" || return
-    echo "$contents" >"$directory.partial/.packages" && mv -T "$directory.partial" "$directory" || return
+    echo "$contents" >"$directory.partial/.packages" || return
+    rm -rf "$directory" && mv -T "$directory.partial" "$directory" || return
   fi
   echo "$directory"
 }
