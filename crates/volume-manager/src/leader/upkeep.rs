@@ -49,12 +49,9 @@ async fn run(leader: Arc<Leader>, id: RepositoryId, retention: Retention) -> Res
     let is_damaged = leader.pending_upkeep.lock().remove(&id).unwrap_or_default();
     let result = maintain(&leader, &id, retention, is_damaged).await;
     leader.request_copy(&id);
-    let published = match &result {
-        // This run may have left out the step that fails.
-        Ok(false) => Ok(()),
-        result => publish(&leader, &id, result.as_ref().err().map(explain)).await,
-    };
-    result.inspect_err(|_| leader.request_upkeep(id, is_damaged)).and(published).map(|()| Duration::ZERO)
+    let published = publish(&leader, &id, result.as_ref().err().map(explain)).await;
+    let needs_full_check = is_damaged && result.is_err();
+    result.and(published).map(|()| Duration::ZERO).inspect_err(|_| leader.request_upkeep(id, needs_full_check))
 }
 
 /// Records a run's result in the status of a repository's volumes.
@@ -73,8 +70,7 @@ async fn publish(leader: &Leader, id: &RepositoryId, error: Option<String>) -> R
     Ok(())
 }
 
-/// Returns false if the daily check and prune were not due.
-async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<bool> {
+async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<()> {
     let cluster = &leader.cluster;
     let (catalog, now) = (cluster.catalog().await?, cluster.clock.now());
     let (repository, mut lists) = (catalog.open(id, Access::Read)?, catalog.history(id).await?);
@@ -99,16 +95,19 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
             catalog.change(list, adopt).await?;
         }
     }
-    let Some(own) = own else { return Ok(true) };
-    let exists = match apply_retention(leader, &catalog, &own, retention).await {
+    let Some(own) = own else { return Ok(()) };
+    let exists = match apply_retention(leader, &catalog, &own, retention, is_daily).await {
         // The first attempt has made room for the lists.
-        Err(error) if is_full(&error) => apply_retention(leader, &catalog, &own, retention).await?,
+        Err(error) if is_full(&error) => apply_retention(leader, &catalog, &own, retention, is_daily).await?,
         result => result?,
     };
-    if exists && is_daily && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
+    // The list already has the daily run when its prune fails.
+    let has_failed = |volume: &Volume| volume.repository() == *id && volume.status.upkeep_failing_since.is_some();
+    let is_prune_due = is_daily || cluster.volumes().await?.iter().any(has_failed);
+    if exists && is_prune_due && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
         with_lock(cluster, &catalog, id, Purpose::Prune, move |repository| Box::pin(prune(leader, repository))).await?;
     }
-    Ok(is_daily)
+    Ok(())
 }
 
 async fn prune(leader: &Leader, repository: Repository) -> Result<()> {
@@ -119,15 +118,16 @@ fn has_damage(lists: &[RepositoryInfo]) -> bool {
     lists.iter().flat_map(|list| &list.backups).any(|backup| backup.is_damaged)
 }
 
-/// Applies the retention, and records the daily run in the list `own`. Returns false if the repository is gone.
+/// Applies the retention, and records a daily run in the list `own`. Returns false if the repository is gone.
 async fn apply_retention(
     leader: &Leader,
     catalog: &Catalog,
     own: &RepositoryInfo,
     retention: Retention,
+    is_daily: bool,
 ) -> Result<bool> {
     with_lock(&leader.cluster, catalog, &own.id, Purpose::Free, move |repository| {
-        Box::pin(remove_outdated(leader, catalog, repository, own.clone(), retention))
+        Box::pin(remove_outdated(leader, catalog, repository, own.clone(), retention, is_daily))
     })
     .await
 }
@@ -138,6 +138,7 @@ async fn remove_outdated(
     repository: Repository,
     mut own: RepositoryInfo,
     retention: Retention,
+    is_daily: bool,
 ) -> Result<bool> {
     let (cluster, id) = (&leader.cluster, &own.id.clone());
     let (lists, volumes, now) = (catalog.history(id).await?, cluster.volumes().await?, cluster.clock.now());
@@ -170,7 +171,7 @@ async fn remove_outdated(
             list.remove_backups(&ids);
             if is_own {
                 list.orphaned = own.orphaned;
-                list.checked = if is_check_due(list, now) { Some(now) } else { list.checked };
+                list.checked = if is_daily && is_check_due(list, now) { Some(now) } else { list.checked };
             }
         };
         let is_finished = (is_over || !is_own) && !list.backups.iter().any(stays);
