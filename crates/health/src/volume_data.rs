@@ -67,7 +67,7 @@ fn explain_upkeep(volume: &Volume) -> Option<(String, String)> {
     let error = truncate_message(volume.status.backup_due.and(volume.status.upkeep_error.as_deref())?);
     Some((
         format!("has backups that cannot be checked or pruned: {error}"),
-        "fix the cause; the cluster keeps trying".into(),
+        "fix the cause; this report ends after the next daily check".into(),
     ))
 }
 

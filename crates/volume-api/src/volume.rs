@@ -199,9 +199,9 @@ pub struct VolumeStatus {
     pub move_error: Option<String>,
     /// The reason why the last attempt to copy the backups to the second target failed.
     pub copy_error: Option<String>,
-    /// The time since which all attempts to check and prune the backups have failed.
+    /// The first failure to check or prune the backups since the last daily run that succeeded.
     pub upkeep_failing_since: Option<Timestamp>,
-    /// The reason why the last attempt failed, if that time is at least a day ago.
+    /// The reason for the last such failure, once they have lasted for a day.
     pub upkeep_error: Option<String>,
     /// The progress of the running operation.
     pub progress: Option<Progress>,

@@ -49,9 +49,12 @@ async fn run(leader: Arc<Leader>, id: RepositoryId, retention: Retention) -> Res
     let is_damaged = leader.pending_upkeep.lock().remove(&id).unwrap_or_default();
     let result = maintain(&leader, &id, retention, is_damaged).await;
     leader.request_copy(&id);
-    let published = publish(&leader, &id, result.as_ref().err().map(explain)).await;
-    let needs_full_check = is_damaged && result.is_err();
-    result.and(published).map(|()| Duration::ZERO).inspect_err(|_| leader.request_upkeep(id, needs_full_check))
+    let published = match &result {
+        // This run may have left out the step that fails.
+        Ok(false) => Ok(()),
+        result => publish(&leader, &id, result.as_ref().err().map(explain)).await,
+    };
+    result.inspect_err(|_| leader.request_upkeep(id, is_damaged)).and(published).map(|()| Duration::ZERO)
 }
 
 /// Records a run's result in the status of a repository's volumes.
@@ -70,7 +73,8 @@ async fn publish(leader: &Leader, id: &RepositoryId, error: Option<String>) -> R
     Ok(())
 }
 
-async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<()> {
+/// Returns false if the daily check and prune were not due.
+async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_damaged: bool) -> Result<bool> {
     let cluster = &leader.cluster;
     let (catalog, now) = (cluster.catalog().await?, cluster.clock.now());
     let (repository, mut lists) = (catalog.open(id, Access::Read)?, catalog.history(id).await?);
@@ -95,19 +99,17 @@ async fn maintain(leader: &Leader, id: &RepositoryId, retention: Retention, is_d
             catalog.change(list, adopt).await?;
         }
     }
-    let Some(own) = own else { return Ok(()) };
+    let Some(own) = own else { return Ok(true) };
     let exists = match apply_retention(leader, &catalog, &own, retention, is_daily).await {
         // The first attempt has made room for the lists.
         Err(error) if is_full(&error) => apply_retention(leader, &catalog, &own, retention, is_daily).await?,
         result => result?,
     };
-    // The list already has the daily run when its prune fails.
-    let has_failed = |volume: &Volume| volume.repository() == *id && volume.status.upkeep_failing_since.is_some();
-    let is_prune_due = is_daily || cluster.volumes().await?.iter().any(has_failed);
-    if exists && is_prune_due && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
+    // A failed prune waits for the next day, because each attempt can leave repacked data behind.
+    if exists && is_daily && !has_damage(&lists) && !repository.storage.list("data").await?.is_empty() {
         with_lock(cluster, &catalog, id, Purpose::Prune, move |repository| Box::pin(prune(leader, repository))).await?;
     }
-    Ok(())
+    Ok(is_daily)
 }
 
 async fn prune(leader: &Leader, repository: Repository) -> Result<()> {

@@ -31,7 +31,7 @@ impl Maintenance for FailingPrune {
 }
 
 #[tokio::test]
-async fn a_prune_that_fails_for_a_day_is_reported_until_a_retry_succeeds() {
+async fn a_prune_that_fails_on_two_days_is_reported_until_one_succeeds() {
     let (lab, worker) = (Lab::new(Builder::default()).await, Arc::new(FailingPrune::default()));
     lab.add("shop", "db", on_first_node()).await;
     let storage = lab.cluster.catalog().await.unwrap().open(&repository(), Access::Full).unwrap().storage;
@@ -51,6 +51,7 @@ async fn a_prune_that_fails_for_a_day_is_reported_until_a_retry_succeeds() {
     assert!(volume.status.upkeep_error.unwrap().contains("no deletions"));
 
     worker.is_repaired.store(true, Ordering::SeqCst);
+    pass_a_day("third");
     let volume = lab.wait("db", |volume| volume.status.upkeep_failing_since.is_none()).await;
     assert_eq!(volume.status.upkeep_error, None);
 }
