@@ -1,5 +1,6 @@
 //! The leader's loop, which starts a task for everything that the volumes' state calls for.
 
+mod backlog;
 mod backup;
 mod deletion;
 mod fill;
@@ -19,6 +20,7 @@ use crate::jobs::Meter;
 use crate::metrics::VolumeMetrics;
 use crate::{Maintenance, SnapshotSaver};
 use anyhow::{Result, anyhow};
+use backlog::Backlog;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume};
 use kybern_api::environment::SystemIdGenerator;
@@ -33,7 +35,6 @@ use kybern_volume_api::history::Notice;
 use kybern_volume_api::job::{Failure, Progress};
 use kybern_volume_api::volume::{RepositoryId, Volume};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -58,9 +59,9 @@ struct Leader {
     /// Held while a volume gets its node, so that the next one sees it.
     placement: tokio::sync::Mutex<()>,
     /// The repositories that wait for upkeep. The value is true if a job has met damaged data.
-    pending_upkeep: Mutex<BTreeMap<RepositoryId, bool>>,
+    pending_upkeep: Mutex<Backlog<bool>>,
     /// The repositories to copy to the second target.
-    pending_copies: Mutex<BTreeSet<RepositoryId>>,
+    pending_copies: Mutex<Backlog<()>>,
 }
 
 /// Manages the volumes until the future is dropped, which also ends all jobs.
@@ -210,7 +211,7 @@ impl Leader {
     }
 
     fn request_upkeep(&self, id: RepositoryId, is_damaged: bool) {
-        *self.pending_upkeep.lock().entry(id).or_default() |= is_damaged;
+        *self.pending_upkeep.lock().request(id) |= is_damaged;
     }
 
     /// Requests a full check of a repository if a job has failed on damaged data.

@@ -31,7 +31,7 @@ const MAX_ADOPTED: usize = 100;
 
 pub(super) fn start(leader: &Arc<Leader>, tasks: &mut Tasks) {
     let Some(config) = &leader.cluster.backups else { return };
-    let pending = leader.pending_upkeep.lock().clone();
+    let pending = leader.pending_upkeep.lock().oldest_first();
     for (id, is_damaged) in pending {
         let slots = vec![repository_slot(&id.volume), ("upkeep".into(), 1)];
         // A restore may wait for the check, so earlier failures do not delay it.

@@ -38,8 +38,8 @@ type Listing = Vec<BTreeSet<(String, u64)>>;
 pub(super) fn start(leader: &Arc<Leader>, tasks: &mut Tasks) {
     let task = |name: String, slots| Task { name, slots, max_backoff: MAX_BACKOFF };
     tasks.start(task("find copies".into(), Vec::new()), Box::pin(sweep(leader.clone())));
-    let pending = leader.pending_copies.lock().clone();
-    for id in pending {
+    let pending = leader.pending_copies.lock().oldest_first();
+    for (id, ()) in pending {
         let task = task(format!("copy {}", id.volume), vec![("copy".into(), CONCURRENT_REPOSITORIES)]);
         tasks.start(task, Box::pin(run(leader.clone(), id)));
     }
@@ -48,7 +48,7 @@ pub(super) fn start(leader: &Arc<Leader>, tasks: &mut Tasks) {
 impl Leader {
     pub(super) fn request_copy(&self, id: &RepositoryId) {
         if self.cluster.backups.as_ref().is_some_and(|config| config.second_target.is_some()) {
-            self.pending_copies.lock().insert(id.clone());
+            self.pending_copies.lock().request(id.clone());
         }
     }
 }
