@@ -56,7 +56,8 @@ async function readVolumes(kind, { metadata, spec }) {
  * @property {number} requestedBytes
  * @property {{to: string}} [moving]
  * @property {object} [fill]
- * @property {{usedBytes?: number, lastGoodBackup?: string, backupError?: string, fillError?: string}} status
+ * @property {{usedBytes?: number, lastGoodBackup?: string, backupDue?: string, backupError?: string,
+ *   copyError?: string, upkeepError?: string, fillError?: string}} status
  */
 
 /**
@@ -69,6 +70,8 @@ export function describeData({ requestedBytes, moving, fill, status }, now = Dat
     used && `${used} of ${formatBytes(requestedBytes)} used`,
     status.lastGoodBackup ? `last good backup ${formatAge(status.lastGoodBackup, now)} ago` : 'no good backup',
     status.backupError && `backup failed: ${status.backupError}`,
+    status.copyError && `not in the second target: ${status.copyError}`,
+    status.backupDue && status.upkeepError && `not checked or pruned: ${status.upkeepError}`,
     moving && `moving to ${moving.to}`,
     fill && (status.fillError ?? 'waiting for its files'),
   ].filter(Boolean).join(' · ');

@@ -84,3 +84,11 @@ test('a local volume shows its size and its last good backup', () => {
   const status = { usedBytes: 0, lastGoodBackup: '2026-01-01T00:00:00Z' };
   assert.equal(describe(status), '0 B of 2 KiB used · last good backup 9h ago');
 });
+
+test('a local volume shows why its backups are not copied or checked', () => {
+  const describe = (status) => describeData({ requestedBytes: 2048, status: { usedBytes: null, ...status } });
+  assert.equal(describe({ copyError: 'off' }), 'no good backup · not in the second target: off');
+  const backupDue = '2026-01-01T00:00:00Z';
+  assert.equal(describe({ backupDue, upkeepError: 'denied' }), 'no good backup · not checked or pruned: denied');
+  assert.equal(describe({ upkeepError: 'denied' }), 'no good backup');
+});
