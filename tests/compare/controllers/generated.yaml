@@ -142,10 +142,16 @@ scenario:
       nodes: 0
       steps:
         - create ConfigMap a
-        - and create ConfigMap b: {<<: *owned, owners: {$oneOf: [[], [$owner ConfigMap a], [$controller ConfigMap a]]}}
-        - and create ConfigMap c:
-            <<: *owned
-            owners: {$oneOf: [[$owner ConfigMap a], [$owner ConfigMap b], [$owner ConfigMap a, $owner ConfigMap b]]}
+        - $oneOf:
+            - &one-owner
+              - and create ConfigMap b:
+                  <<: *owned
+                  owners: {$oneOf: [[], [$owner ConfigMap a], [$controller ConfigMap a]]}
+              - and create ConfigMap c: {<<: *owned, owners: [{$oneOf: [$owner ConfigMap a, $owner ConfigMap b]}]}
+            - *one-owner
+            # If a owned b too, c's remaining owners would depend on whether the collector visits b or c first.
+            - - and create ConfigMap b: *owned
+              - and create ConfigMap c: {<<: *owned, owners: [$owner ConfigMap a, $owner ConfigMap b]}
         - and create Secret d: {<<: *owned, owners: [{$oneOf: [$owner ConfigMap b, $owner ConfigMap c]}]}
         - delete ConfigMap a: *cascade
         - $oneOf: [{delete ConfigMap b: *cascade}, {delete ConfigMap c: *cascade}, {set ConfigMap b: {deny: null}}]

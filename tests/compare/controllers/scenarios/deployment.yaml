@@ -26,7 +26,8 @@
     - set Deployment web: {spec.paused: false}
 - name: a stuck rollout is scaled in proportion
   steps:
-    - create Deployment web
+    # Otherwise the old ReplicaSet grows and shrinks at once, and may or may not create a pod in between.
+    - create Deployment web: {spec.strategy.rollingUpdate.maxUnavailable: 0}
     - set Deployment web: {image: broken}
     - set Deployment web: {replicas: 6}
     - set Deployment web: {replicas: 0}

@@ -109,3 +109,10 @@
     - create ClusterRole b: {owners: [$owner ConfigMap a]}
     - delete ConfigMap a: {propagationPolicy: Foreground}
     - delete ClusterRole b
+- name: a dependent of an owner and of its other dependent is deleted in the foreground
+  nodes: 0
+  steps:
+    - create ConfigMap a
+    - create ConfigMap b: {owners: [$owner ConfigMap a]}
+    - create Secret c: {owners: [$owner ConfigMap a, $owner ConfigMap b]}
+    - delete ConfigMap a: {propagationPolicy: Foreground}

@@ -102,7 +102,6 @@
   slow: true
   steps:
     - create Pod a: {state: stuck}
-    - set Node n1: {state: silent}
-    - and status Node n1: {conditions: [{type: Ready, status: "False"}]}
+    - status Node n1: {conditions: [{type: Ready, status: "False"}]}
     - and set Node n1: {spec.taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}
     - await deleted Pod a

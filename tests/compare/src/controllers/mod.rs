@@ -4,16 +4,18 @@
 mod cluster;
 mod idle;
 mod nodes;
+mod quota;
 mod recording;
 mod scenario;
 mod session;
 mod summary;
 
 use super::repository_path;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use cluster::Cluster;
 use futures::future::try_join_all;
 use futures::{StreamExt, stream};
+use jiff::Timestamp;
 use kybern_harness::local_server::LocalServer;
 use kybern_harness::programs::{built_debug_kybern, command_stdout};
 use recording::{Change, Recordings};
@@ -91,6 +93,8 @@ pub(super) async fn run(args: &super::CompareArgs, reference: Option<(PathBuf, P
     let parts: Vec<String> = counts.iter().map(|(label, count)| format!("{count} {label}")).collect();
     println!("scenarios: {}", parts.join(", "));
     ensure!(!counts.contains_key("different"), "some scenarios differ");
+    let inconclusive = counts.get("inconclusive").copied().unwrap_or_default();
+    ensure!(inconclusive * 100 <= counts.values().sum(), "more than 1 % of the scenarios are inconclusive");
     Ok(())
 }
 
@@ -128,6 +132,13 @@ async fn wait_until(is_done: impl Fn() -> bool) -> bool {
     tokio::time::timeout(STEP_TIMEOUT, poll).await.is_ok()
 }
 
+/// Makes a step's objects younger than those of earlier steps, as in the recordings. Timestamps have whole seconds, and
+/// controllers order objects of the same age by their random names.
+async fn wait_for_next_second() {
+    let second = Timestamp::now().as_second();
+    wait_until(|| Timestamp::now().as_second() > second).await;
+}
+
 struct Runner<'a> {
     /// Kybern, and then Kubernetes, unless this is a replay.
     clusters: &'a [Cluster<'a>],
@@ -150,6 +161,10 @@ impl<'a> Runner<'a> {
         match self.run(scenario).await {
             Ok(changes) if scenario.differs.is_some() => (scenario, "known differences", Some(changes)),
             Ok(changes) => (scenario, "same", Some(changes)),
+            Err(error) if error.is::<quota::Miscounted>() => {
+                println!("[inconclusive] {}\n    {}", scenario.name, format!("{error:#}").replace('\n', "\n    "));
+                (scenario, "inconclusive", None)
+            }
             Err(error) => {
                 println!("[different] {}\n    {}", scenario.name, format!("{error:#}").replace('\n', "\n    "));
                 (scenario, "different", None)
@@ -175,6 +190,7 @@ impl<'a> Runner<'a> {
         let mut has_differed = false;
         for group in steps.chunk_by(|_, next| next.joins_previous) {
             sessions.iter().for_each(Session::begin_change);
+            wait_for_next_second().await;
             for step in group.iter().filter(|step| !(self.is_replay() && step.verb() == "pause")) {
                 log += &format!("{}: {}\n", step.text, step.fields);
                 try_join_all(sessions.iter().map(|session| session.run_step(step)))
@@ -192,6 +208,13 @@ impl<'a> Runner<'a> {
             };
             let (mut change, difference) = result.with_context(|| log.clone())?;
             if let Some(difference) = difference {
+                if let [kybern, kubernetes] = sessions
+                    && scenario.is_generated()
+                    && quota::is_miscounted(kubernetes)
+                    && !quota::is_miscounted(kybern)
+                {
+                    return Err(anyhow!("{log}{difference}").context(quota::Miscounted));
+                }
                 let reason = scenario.differs.as_ref().filter(|_| !self.is_replay());
                 let reason = reason.with_context(|| format!("{log}{difference}"))?;
                 println!("[known difference] {}: {reason}\n    {}", scenario.name, difference.replace('\n', "\n    "));

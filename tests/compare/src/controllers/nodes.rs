@@ -42,6 +42,7 @@ fn due_requests(session: &Session<'_>, start_time: Duration, sent_at: &mut HashM
         }
         for pod in pods_on(&observation, node) {
             if pod.first_seen.elapsed() >= start_time
+                && !is_awaited_by_budget(&observation, &pod.object)
                 && is_due(&pod.object["metadata"]["resourceVersion"], RETRY_INTERVAL)
             {
                 requests.extend(sync_pod(&pod.object));
@@ -49,6 +50,14 @@ fn due_requests(session: &Session<'_>, start_time: Duration, sent_at: &mut HashM
         }
     }
     requests
+}
+
+/// Returns true until a budget has seen that an evicted pod is terminating. Budgets know pods only by name, so if a
+/// StatefulSet's pod stopped sooner, they would take its replacement for it.
+fn is_awaited_by_budget(observation: &Observation, pod: &Value) -> bool {
+    let name = text(&pod["metadata"]["name"]);
+    let mut budgets = observation.of_kind("PodDisruptionBudget");
+    is_terminating(pod) && budgets.any(|budget| budget.object["status"]["disruptedPods"][name].is_string())
 }
 
 /// Returns true if a node has yet to change or delete a pod.
