@@ -19,7 +19,7 @@ use kybern_supervise::restart_on_panic;
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,6 +27,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of concurrent HTTP/2 streams on a connection.
 const MAX_STREAMS: u32 = 250;
+/// Maximum number of unauthenticated API requests on an HTTP/2 connection that has loaded the console. The page sends a
+/// few before its user logs in, and Chromium fails a request, without a retry, if GOAWAY arrives while it starts.
+const MAX_UNAUTHENTICATED_CONSOLE_REQUESTS: u32 = 16;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum size of a request's headers, in bytes.
@@ -209,7 +212,9 @@ struct ClientState {
     has_sent_request: AtomicBool,
     /// One of its requests was authenticated.
     authenticated: AtomicBool,
-    /// The client is not authenticated, and has sent the one HTTP/2 request that it is allowed per connection.
+    /// The number of its HTTP/2 requests that were not authenticated, apart from those for the console's files.
+    unauthenticated_requests: AtomicU32,
+    /// The client has sent all the unauthenticated HTTP/2 requests that it is allowed per connection.
     limit_reached: CancellationToken,
     /// A gRPC call from a node was rejected as unauthenticated. The connection stays open for a short time, because a
     /// joining node retries in case the cluster has just started.
@@ -223,8 +228,9 @@ impl ClientState {
         if response.extensions().get::<ConsoleResponse>().is_some() {
             self.console_requested.cancel();
         } else if is_anonymous || response.status() == http::StatusCode::UNAUTHORIZED {
-            // HTTP/2 streams are cheap to open, so an unauthenticated client gets one request per connection.
-            if is_http2 {
+            // HTTP/2 streams are cheap to open, so an unauthenticated client gets few requests per connection.
+            let limit = if self.console_requested.is_cancelled() { MAX_UNAUTHENTICATED_CONSOLE_REQUESTS } else { 1 };
+            if is_http2 && self.unauthenticated_requests.fetch_add(1, Ordering::Relaxed) >= limit - 1 {
                 self.limit_reached.cancel();
             }
         } else if response.headers().get(&GRPC_STATUS_HEADER).is_some_and(|code| code == UNAUTHENTICATED) {

@@ -3,6 +3,8 @@
 import { loadScope, scope, setNamespace } from './access.js';
 import { onUnauthorized, sendJson } from './api.js';
 import { el, refreshTimes } from './dom.js';
+import { clearDrafts } from './drafts.js';
+import { showLogin } from './login.js';
 import { showOverview } from './overview.js';
 import { href, parseRoute } from './router.js';
 import { currentCredentials, saveCredentials } from './session.js';
@@ -18,7 +20,7 @@ const HTTP1_WATCH_LIMIT = 2;
 /** Milliseconds after the first view at which the other modules are loaded, so that they work without the server. */
 const PREFETCH_DELAY = 1500;
 const PREFETCHED_MODULES = [
-  'apis', 'create', 'editor', 'history', 'log', 'login', 'nodes', 'object', 'search', 'terminal', 'workloads',
+  'apis', 'create', 'editor', 'history', 'log', 'nodes', 'object', 'search', 'terminal', 'workloads',
 ];
 /** The start of the fragment in a link from `kybern console`. A login code follows. */
 const LOGIN_PREFIX = '#login=';
@@ -113,7 +115,6 @@ async function endSession(problem, isRejected = true) {
   clearSamples();
   document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
   document.body.classList.remove('inside', 'menu-open');
-  const { showLogin } = await import('./login.js');
   await showLogin(main, problem, startSession);
 }
 
@@ -121,7 +122,6 @@ async function logOut() {
   // The token of `kybern console` is shared by all tabs, so it is revoked. If the command has ended, it is void anyway.
   isLoggedIn = false;
   if (currentCredentials()?.isLocal) await sendJson('POST', '/console/logout', {}).catch(() => {});
-  const { clearDrafts } = await import('./drafts.js');
   clearDrafts();
   await endSession(null);
 }

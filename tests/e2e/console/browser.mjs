@@ -46,10 +46,13 @@ export async function openBrowser(url) {
   context.on('request', (request) => {
     if (new URL(request.url()).origin !== url) violations.push(`request to ${request.url()}`);
   });
-  context.on('weberror', (event) => violations.push(`error: ${event.error().stack ?? event.error()}`));
+  context.on('weberror', (event) => violations.push(`error: ${event.error().stack || event.error()}`));
   context.on('console', (message) => {
     if (/Content Security Policy|Trusted/i.test(message.text())) violations.push(message.text());
   });
+  /** @type {string[]} The failed requests of the current step. */
+  const failedRequests = [];
+  context.on('requestfailed', (request) => failedRequests.push(`${request.failure().errorText}: ${request.url()}`));
   const page = await context.newPage();
   const role = (kind, parent = page) => (name) => parent.getByRole(kind, { name, exact: true });
   const screenshot = (name, options) => (
@@ -75,11 +78,12 @@ export async function openBrowser(url) {
       await page.getByRole('heading', { name: /^Overview/ }).waitFor();
     },
     async step(name, action) {
+      failedRequests.length = 0;
       try {
         await action();
       } catch (error) {
         await screenshot('failure');
-        throw new Error(`${name}: ${error.message}\n${violations.join('\n')}`, { cause: error });
+        throw new Error([`${name}: ${error.message}`, ...violations, ...failedRequests].join('\n'), { cause: error });
       }
       console.log(`ok ${name}`);
     },

@@ -138,4 +138,24 @@ await editor.step('a missing permission keeps the text', async () => {
   await editor.screenshot('fault-permission');
 });
 
+const visitor = await openBrowser(serverUrl());
+const scripts = /\/console\/\w+\.js$/;
+await visitor.step('a page whose scripts are lost says what to do', async () => {
+  await visitor.page.route(scripts, (route) => route.abort());
+  await visitor.page.goto(`${serverUrl()}/console`);
+  await visitor.see('reload the page');
+  await visitor.page.unroute(scripts);
+});
+
+await visitor.step('logging in and out needs no more scripts once the page has started', async () => {
+  await visitor.page.route(/selfsubjectreviews/, async (review) => {
+    await visitor.page.route(scripts, (route) => route.abort());
+    await review.fallback();
+  });
+  await visitor.logIn(kubectl('create token editor'));
+  await visitor.button('Log out').click();
+  await visitor.page.getByLabel('Token').waitFor();
+  assert.equal(await visitor.page.evaluate(() => sessionStorage.getItem('kybern-session')), null);
+});
+
 await finish();

@@ -213,8 +213,10 @@ async fn unauthenticated_http2_connection_stays_open_only_for_the_console() {
         let response = browser.send_request(page.expect("a request")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
-    let rejected = browser.send_request(request(&listener, None, "")).await.expect("a response");
-    assert_eq!(rejected.status(), 401);
+    for _ in 0..16 {
+        let rejected = browser.send_request(request(&listener, None, "")).await.expect("the connection is still open");
+        assert_eq!(rejected.status(), 401);
+    }
     tokio::time::timeout(Duration::from_secs(5), connection_task)
         .await
         .expect("the server closes it")
