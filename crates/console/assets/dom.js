@@ -1,6 +1,7 @@
 // Creates elements. Strings become text and attributes, never markup, wherever they come from.
 
 import { formatAge } from './format.js';
+import { afterClick } from './pointer.js';
 
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -74,6 +75,6 @@ export function throttle(callback, interval) {
     callback();
   };
   return () => {
-    timer ??= setTimeout(run, Math.max(0, last + interval - performance.now()));
+    timer ??= setTimeout(() => afterClick(run), Math.max(0, last + interval - performance.now()));
   };
 }

@@ -5,6 +5,7 @@ import { apiPath, getJson, withQuery } from './api.js';
 import { diffView } from './code.js';
 import { el, relativeTime, render, throttle } from './dom.js';
 import { icon } from './icons.js';
+import { clickEnded } from './pointer.js';
 import { putBack, readRevisions } from './restore.js';
 import { href, objectPath } from './router.js';
 import { buildTimeline, contentOf, diffTexts, isSame, withContent } from './timeline.js';
@@ -80,6 +81,7 @@ export async function showHistory(view) {
     ]);
     const current = states[0].object;
     const entries = buildTimeline(states, revisions).slice(0, MAX_ENTRIES);
+    await clickEnded();
     list.replaceChildren(...entries.map((entry, index) => {
       const differs = entry.after && !isSame(contentOf(withContent(current, entry)), contentOf(current));
       const control = index === 0

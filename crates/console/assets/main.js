@@ -6,6 +6,7 @@ import { el, refreshTimes } from './dom.js';
 import { clearDrafts } from './drafts.js';
 import { showLogin } from './login.js';
 import { showOverview } from './overview.js';
+import { observePointer } from './pointer.js';
 import { href, parseRoute } from './router.js';
 import { currentCredentials, saveCredentials } from './session.js';
 import { Shell, applyTheme } from './shell.js';
@@ -153,6 +154,7 @@ async function logIn(next = '/console') {
 
 function start() {
   applyTheme();
+  observePointer();
   observeVisibility();
   const [navigation] = performance.getEntriesByType('navigation');
   // `kybern console` and `kubectl proxy` speak HTTP/1.1 without TLS.

@@ -42,7 +42,7 @@ function handleShortcut(event) {
   if (event.key === 'Escape') document.body.classList.remove('menu-open');
   const isTyping = event.target instanceof Element && event.target.matches('input, textarea, select');
   const isSearch = event.ctrlKey || event.metaKey ? event.key === 'k' : event.key === '/' && !isTyping;
-  if (!isSearch || document.querySelector('dialog')) return;
+  if (!isSearch || document.querySelector('dialog[open]')) return;
   event.preventDefault();
   openSearch();
 }

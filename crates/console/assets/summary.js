@@ -15,6 +15,7 @@ import { PODS, REPLICA_SETS, WORKLOADS, findResource } from './resources.js';
 import { card, notice, objectLink } from './ui.js';
 import { NODE_METRICS, POD_METRICS, followSeries } from './usage.js';
 import { showBackups } from './backups.js';
+import { clickEnded } from './pointer.js';
 import { showVolumes } from './volumes.js';
 import { followList, keyOf } from './watch.js';
 
@@ -105,6 +106,7 @@ function diagnosisView(parent, view) {
     if (key === shown) return;
     shown = key;
     const excerpt = pod && await lastLogLines(pod, EXCERPT_LINES, view.signal);
+    await clickEnded();
     if (key !== shown) return;
     render(parent, text && notice('bad',
       el('strong', {}, sentence(text)),

@@ -1,6 +1,7 @@
 // A table that renders only the visible rows, so that ten thousand rows scroll smoothly.
 
 import { el } from './dom.js';
+import { afterClick } from './pointer.js';
 
 /** The number of extra rows that are rendered above and below the visible part. */
 const OVERSCAN_ROWS = 10;
@@ -187,10 +188,10 @@ export class Table {
   }
 
   #scheduleRender() {
-    this.#animationFrame ||= requestAnimationFrame(() => {
+    this.#animationFrame ||= requestAnimationFrame(() => afterClick(() => {
       this.#animationFrame = 0;
       this.#render();
-    });
+    }));
   }
 
   #render() {

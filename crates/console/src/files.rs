@@ -51,6 +51,7 @@ const SOURCES: &[(&str, &[u8])] = &[
     ("object.js", include_bytes!("../assets/object.js")),
     ("oidc.js", include_bytes!("../assets/oidc.js")),
     ("overview.js", include_bytes!("../assets/overview.js")),
+    ("pointer.js", include_bytes!("../assets/pointer.js")),
     ("problems.js", include_bytes!("../assets/problems.js")),
     ("records.js", include_bytes!("../assets/records.js")),
     ("relations.js", include_bytes!("../assets/relations.js")),

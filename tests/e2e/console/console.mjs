@@ -164,6 +164,16 @@ await step('deletes after a confirmation', async () => {
   assert.equal(kubectl('get configmap/two --ignore-not-found'), '');
 });
 
+await step('follows a link whose row changes during the click', async () => {
+  await link('one').hover();
+  await page.mouse.down();
+  kubectl('patch configmap/one -p {"data":{"c":"d"}}');
+  // A slow click, which gives the change time to arrive.
+  await page.waitForTimeout(1500);
+  await page.mouse.up();
+  await heading('one').waitFor();
+});
+
 await step('shows custom resources with their columns, and their text as text', async () => {
   await link('Custom resources').click();
   await link('ConsoleTest').click();
