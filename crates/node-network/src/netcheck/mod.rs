@@ -140,8 +140,10 @@ impl NetCheck {
         wireguard::find_implementation().await.map(drop)
     }
 
+    /// The name includes the address, because the dev clusters on a machine have nodes with the same names. A node's
+    /// full name may be too long for a file.
     fn netns_name(&self) -> String {
-        format!("{NETNS_PREFIX}{}", self.config.node)
+        format!("{NETNS_PREFIX}{:.63}-{}", self.config.node, self.config.address)
     }
 
     /// Returns the traffic that this node's firewalls must accept. `peers` are the addresses of the cluster's nodes.

@@ -32,6 +32,16 @@ fn checks_are_parsed() {
     }
 }
 
+#[test]
+fn nodes_with_the_same_name_have_separate_namespaces() {
+    let [first, second] = [[10, 89, 0, 21], [10, 89, 1, 21]].map(|address| {
+        let config = config(&"n".repeat(253), plugin_dirs_in(Path::new("/nonexistent")));
+        NetCheck::new(NetCheckConfig { address: address.into(), ..config }).netns_name()
+    });
+    assert_ne!(first, second);
+    assert!(first.len() <= 255, "too long for a file name: {first}");
+}
+
 fn install_plugin(dir: &Path) -> io::Result<()> {
     let conf = NetConf {
         cni_version: "1.0.0".into(),
@@ -66,7 +76,7 @@ async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value
     let results = request("call", &checks).await?;
     request("end", "").await?;
     let results_after_end = request("call", "check=port,x,10.42.8.1:9").await?;
-    let has_leftovers = netns::exists(&format!("kybern-check-{node}")) || dir.join("addresses").join(&address).exists();
+    let has_leftovers = netns::exists(&handler.netns_name()) || dir.join("addresses").join(&address).exists();
     let to_vec = |v: Value| v.as_array().cloned().unwrap_or_default();
     Ok((to_vec(results), to_vec(results_after_end), has_leftovers))
 }
