@@ -53,6 +53,8 @@ await step('the sidebar leads to every page', async () => {
   const sidebar = page.getByRole('navigation', { name: 'Table of contents' });
   await sidebar.getByRole('link', { name: 'Upgrade', exact: true }).click();
   await heading('Feature levels').waitFor();
+  // The scripts for the search come last in the page.
+  await page.waitForLoadState();
   const listed = await sidebar.locator('a').evaluateAll((links) => links.map((entry) => entry.pathname));
   const pages = listFiles('docs').filter((name) => name.endsWith('.md'));
   assert.deepEqual(pages.filter((name) => !listed.includes(`${PREFIX}docs/${name.replace(/md$/, 'html')}`)), []);

@@ -1,6 +1,6 @@
 //! Runs the `kybern` program of the cluster under test, and generates load on the cluster.
 
-use crate::{Cluster, Namespace, TempDir, ensure, eventually, require_env};
+use crate::{Cluster, Kubectl, Namespace, TempDir, ensure, eventually, require_env, run};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::process::{Command, Output};
@@ -97,6 +97,25 @@ pub fn dev_cluster() -> Option<Cluster> {
 /// If the command fails.
 pub fn run_dev(verb: &str, host: &str) {
     dev_cluster().expect("a dev cluster").dev(&[verb, host]).expect("kybern dev");
+}
+
+/// Returns the URL of each server, in any order.
+///
+/// # Panics
+/// If the cluster does not answer.
+pub fn server_urls() -> Vec<String> {
+    let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
+    let addresses =
+        run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the kubernetes EndpointSlice");
+    addresses.split_whitespace().map(|a| format!("https://{a}:6443")).collect()
+}
+
+/// Waits until each of these servers is ready. The cluster's load balancer would skip one that is down.
+pub fn wait_for_servers(urls: &[String]) {
+    for url in urls {
+        let client = Kubectl::new().with_args(&["--server", url]);
+        eventually("every server is ready", || client.run(&["get", "--raw", "/readyz"], None));
+    }
 }
 
 /// Creates and deletes objects while `work` runs.

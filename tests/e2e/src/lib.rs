@@ -21,7 +21,9 @@ pub use client_ip::{
 };
 pub use csi_driver::CsiDriver;
 pub use greetings::{Greetings, operators_image};
-pub use kybern::{Kybern, changed_program, dev_cluster, run_dev, run_kybern, under_load};
+pub use kybern::{
+    Kybern, changed_program, dev_cluster, run_dev, run_kybern, server_urls, under_load, wait_for_servers,
+};
 pub use kybern_harness::child::Process;
 pub use kybern_harness::cluster::Cluster;
 pub use kybern_harness::kubectl::{BackgroundKubectl, Kubectl, kubectl_program, output, run};

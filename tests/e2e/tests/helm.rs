@@ -68,6 +68,8 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
         "2",
         "the post-upgrade hook rewrites all objects"
     );
+    // Helm does not wait for the old pod to go.
+    ns.wait_for_rollout("operator");
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();

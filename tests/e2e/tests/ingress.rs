@@ -53,9 +53,16 @@ spec:
 }
 
 fn deploy_service(ns: &Namespace, name: &str) {
-    ns.apply(&web_deployment(name, 2));
+    ns.apply(&draining_deployment(name));
     ns.wait_for_rollout(name);
     ns.run(&["expose", "deployment", name, "--port=80", "--target-port=http"]);
+}
+
+/// Returns a Deployment whose pods serve on for a moment after their deletion. On SIGTERM, the web image cuts off the
+/// responses in progress, which no proxy can repair.
+fn draining_deployment(name: &str) -> String {
+    web_deployment(name, 2).replace("terminationGracePeriodSeconds: 2", "terminationGracePeriodSeconds: 5")
+        + "        lifecycle: { preStop: { sleep: { seconds: 2 } } }\n"
 }
 
 /// Stores a self-signed certificate for a host in the Secret `cert`. Returns the certificate's path.
@@ -242,7 +249,7 @@ fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
         "image: kybern.local/web:1\n        command: {}",
         serde_json::json!(["/bin/sh", "-c", write_and_serve])
     );
-    ns.apply(&web_deployment(name, 2).replace("image: kybern.local/web:1", &command));
+    ns.apply(&draining_deployment(name).replace("image: kybern.local/web:1", &command));
     ns.wait_for_rollout(name);
     ns.run(&["expose", "deployment", name, "--port=80", "--target-port=http"]);
 }

@@ -1,7 +1,10 @@
 //! Kills the leader ten times while objects are being created. No acknowledged object may be lost, watches must
 //! continue without gaps, and a rollout in progress must finish.
 
-use kybern_e2e::{Namespace, ensure, eventually, kubectl_program, output, require_env, run, run_dev, web_deployment};
+use kybern_e2e::{
+    Namespace, ensure, eventually, kubectl_program, output, require_env, run, run_dev, server_urls, wait_for_servers,
+    web_deployment,
+};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -103,6 +106,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
         .collect();
 
     ns.apply(&web_deployment("web", 2));
+    let servers = server_urls();
     let mut outages = Vec::new();
     for round in 0..KILLS {
         let victim = eventually("a leader", leader);
@@ -114,7 +118,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
             ensure(acked_count.load(Ordering::Relaxed) > writes_before + WRITERS as u64, || "no write yet".into())
         });
         outages.push(killed_at.elapsed().as_secs_f64());
-        eventually("the killed server is back", || run(&["get", "--raw", "/readyz"], None));
+        wait_for_servers(&servers);
         eventually("there is a leader again", leader);
     }
     ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"]).unwrap();

@@ -85,7 +85,12 @@ fn start_registry(program: &str, scratch: &TempDir, root: &Path, node: &str, clu
     let path = scratch.path(&format!("{node}.yml"));
     std::fs::write(&path, config).expect("configuration");
     let netns = format!("--net={}", node_netns(cluster, node));
-    Process::start(Command::new("nsenter").args([&netns, program, "serve", &path])).expect("nsenter")
+    let registry = Process::start(Command::new("nsenter").args([&netns, program, "serve", &path])).expect("nsenter");
+    eventually("the registry listens", || {
+        let sockets = run("nsenter", &[&netns, "ss", "--listening", "--tcp", "--numeric"]);
+        ensure(sockets.contains(REGISTRY), || sockets.clone())
+    });
+    registry
 }
 
 /// Makes a node trust the registries' certificate, and restarts its agent so that the setting takes effect.

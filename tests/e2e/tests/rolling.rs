@@ -1,24 +1,16 @@
 //! Tests a rolling restart of all servers under load. Clients that retry see no failed request.
 
-use kybern_e2e::{Kubectl, Namespace, eventually, require_env, run, run_dev};
+use kybern_e2e::{Namespace, eventually, require_env, run_dev, server_urls, wait_for_servers};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Returns the URL of each server, in any order.
-fn servers() -> Vec<String> {
-    let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
-    let addresses =
-        run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the kubernetes EndpointSlice");
-    addresses.split_whitespace().map(|a| format!("https://{a}:6443")).collect()
-}
-
 #[test]
 #[ignore = "needs tests/e2e/run.sh"]
 fn no_request_fails_while_the_servers_are_restarted() {
     let Some([python, _]) = require_env(["KYBERN_PYTHON", "KYBERN_NAME"]) else { return };
-    let server_urls = servers();
+    let server_urls = server_urls();
     let ns = Namespace::new("rolling");
     let program = "clients/python/load.py";
     let mut load = Command::new(python)
@@ -41,10 +33,7 @@ fn no_request_fails_while_the_servers_are_restarted() {
         run_dev("stop", &host);
         run_dev("start", &host);
         // Wait for all servers, so that the cluster keeps its quorum during the next restart.
-        for server in &server_urls {
-            let client = Kubectl::new().with_args(&["--server", server]);
-            eventually("every server is ready", || client.run(&["get", "--raw", "/readyz"], None));
-        }
+        wait_for_servers(&server_urls);
         restart_seconds.push(start.elapsed().as_secs_f64());
         pause();
     }

@@ -3,7 +3,8 @@
 //! The test needs a cluster to itself, because it replaces credentials that other tests use.
 
 use kybern_e2e::{
-    Cluster, Kubectl, Namespace, TempDir, dev_cluster, ensure, eventually, output, run, run_dev, shell_pod,
+    Cluster, Kubectl, Namespace, TempDir, dev_cluster, ensure, eventually, output, run, run_dev, server_urls,
+    shell_pod, wait_for_servers,
 };
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -119,8 +120,10 @@ fn all_certificates_and_cas_are_rotated_under_load() {
 
     // After a restart, servers and agents must still work with the credentials on their disks, which include tokens and
     // CAs from before the rotation.
+    let servers = server_urls();
     for host in ["server-1", "node-1"] {
         run_dev("kill", host);
+        wait_for_servers(&servers);
         eventually("the host is back", || {
             run(&["wait", "node", "--all", "--for=condition=Ready", "--timeout=5s"], None)
         });

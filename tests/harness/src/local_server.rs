@@ -10,7 +10,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use std::fs::DirBuilder;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -107,6 +107,10 @@ pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         *port = listener.local_addr()?.port();
+        // The side that closes first stays in TIME_WAIT. For that minute, the kernel gives the port only to a listener
+        // that asks for it, so a server that starts at the same time cannot get it too.
+        let _client = TcpStream::connect(listener.local_addr()?)?;
+        drop(listener.accept()?);
         listeners.push(listener);
     }
     Ok(ports)
