@@ -13,7 +13,8 @@ is_ready() { grep "a node daemon is ready.*$1" "$cluster_dir/node-1/kybern.log";
 # Kills a process, and waits for the next one: HOST ARGUMENTS
 crash() {
   local pid
-  pid=$(find_process "$@")
+  # Between fork and exec, a child has the same command line.
+  pid=$(find_process "$@" | sed -n 1p)
   kill -KILL "$pid"
   eventually is_replaced "$@" "$pid"
 }
