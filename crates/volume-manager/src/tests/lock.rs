@@ -106,7 +106,16 @@ impl Fixture {
         tokio::task::yield_now().await;
         self.lab.server.clock.advance(RENEWAL_INTERVAL);
         tokio::time::pause();
+        // A failed renewal can cancel the caller at this `await`.
+        let _resume = ResumeTimeOnDrop;
         tokio::time::advance(RENEWAL_INTERVAL).await;
+    }
+}
+
+struct ResumeTimeOnDrop;
+
+impl Drop for ResumeTimeOnDrop {
+    fn drop(&mut self) {
         tokio::time::resume();
     }
 }
