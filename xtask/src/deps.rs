@@ -310,7 +310,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const JSON_CRATE: &str = "json";
 
 /// Crates that any test may use.
-const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases", "prerequisites", "raftstore"];
+const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases", "prerequisites", "harness", "raftstore"];
 
 /// The small program, which must build on macOS and without a C++ compiler.
 const PORTABLE_PROGRAM: &str = "kybern-envtest";

@@ -1,5 +1,6 @@
 //! Tests that run the `kybern` binary the way users and scripts do.
 
+use kybern_harness::local_server::free_ports;
 use kybern_node_support::testing::write_program;
 use std::io::{PipeWriter, Write};
 use std::process::{Command, Output};
@@ -194,8 +195,7 @@ fn a_server_under_systemd_starts_its_agent_and_reports_readiness() {
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let read = |name: &str| std::fs::read_to_string(path(name)).unwrap_or_default();
     write_program(&dir.path().join("systemctl"), "#!/bin/sh\necho \"$*\" >\"$0.log\"\n").unwrap();
-    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let [api_port, peer_port] = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let [api_port, peer_port] = free_ports().unwrap();
     let (config, data_dir, kubeconfig) = (path("config.yaml"), path("data"), path("kubeconfig"));
     let settings = format!(
         "with-agent: true\ndata-dir: {data_dir}\nwrite-kubeconfig: {kubeconfig}\nnode-name: a\nnode-ip: 127.0.0.1\n\

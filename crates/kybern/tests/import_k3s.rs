@@ -5,6 +5,7 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::pki::ClusterKeys;
 use kybern_client::http::HttpTransport;
 use kybern_etcd_snapshot::{KeyValue, SnapshotWriter};
+use kybern_harness::local_server::free_ports;
 use kybern_json::{Value, json};
 use kybern_node_support::testing::write_program;
 use kybern_support::kubeconfig::KubeconfigPaths;
@@ -187,8 +188,7 @@ async fn objects_and_volumes_survive_the_import_and_the_removal_of_k3s() {
     assert!(machine.import("--dry-run").unwrap_err().contains("holds the data of a cluster"));
     fs::remove_dir_all(machine.path("k3s")).unwrap();
 
-    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let [api, peer] = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let [api, peer] = free_ports().unwrap();
     let mut server = machine.kybern(&format!("server --https-listen-port {api} --peer-port {peer}"));
     server.args(["--write-kubeconfig", &machine.path("kubeconfig")]).env("KYBERN_READY_FILE", machine.path("ready"));
     let _server = KillOnDrop(server.stderr(fs::File::create(machine.path("log")).unwrap()).spawn().unwrap());

@@ -2,6 +2,7 @@
 
 use kybern_client::http::HttpTransport;
 use kybern_client::transport::{Resource, Target, Transport, Write};
+use kybern_harness::local_server::free_ports;
 use kybern_json::json;
 use kybern_support::kubeconfig::KubeconfigPaths;
 use nix::sys::signal::{Signal, kill};
@@ -24,8 +25,7 @@ struct Machine {
 
 impl Machine {
     fn new() -> Self {
-        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-        let [api, peer] = listeners.map(|listener| listener.local_addr().unwrap().port());
+        let [api, peer] = free_ports().unwrap();
         let server_command = format!(
             "server --config /nonexistent --data-dir ~/data --write-kubeconfig ~/kubeconfig --node-name a \
              --node-ip 127.0.0.1 --https-listen-port {api} --peer-port {peer}"

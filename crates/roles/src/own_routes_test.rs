@@ -1,6 +1,6 @@
 //! Tries each of Kybern's own routes on a whole server, with the credentials of many kinds of users.
 
-use super::test_server::{Server, free_ports};
+use super::test_server::Server;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper_util::client::legacy::Client;
@@ -13,6 +13,7 @@ use kybern_client::http::{Connector, HttpTransport, tls_config};
 use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_config::cli::ServerArgs;
+use kybern_harness::local_server::free_ports;
 use kybern_json::{Value, json};
 use kybern_keys::KeyStore;
 use kybern_support::kubeconfig::KubeconfigPaths;
@@ -277,7 +278,7 @@ async fn try_all_routes(server: &mut Server, etcd_port: u16, kube_state_port: u1
 #[test]
 fn each_route_lets_in_only_its_callers() {
     let (runtime, stop) = (AsyncRuntime::current_thread().unwrap(), CancellationToken::new());
-    let [etcd_port, kube_state_port] = free_ports();
+    let [etcd_port, kube_state_port] = free_ports().unwrap();
     let args = ServerArgs {
         token: Some(SERVER_TOKEN.into()),
         agent_token: Some(AGENT_TOKEN.into()),

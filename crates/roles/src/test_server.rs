@@ -7,11 +7,11 @@ use anyhow::Result;
 use kybern_client::http::HttpTransport;
 use kybern_config::ServerConfig;
 use kybern_config::cli::ServerArgs;
+use kybern_harness::local_server::free_ports;
 use kybern_support::kubeconfig::KubeconfigPaths;
 use kybern_support::runtime::AsyncRuntime;
 use kybern_support::telemetry::LogLevel;
 use kybern_upgrade::HostUpgrader;
-use std::net::TcpListener;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -19,12 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Number of threads in each runtime.
 pub(super) const WORKERS: usize = 2;
-
-/// Returns distinct ports that are not in use.
-pub(super) fn free_ports<const N: usize>() -> [u16; N] {
-    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
-}
 
 pub(super) struct Server {
     /// The runtime of the controllers, and the one of client requests.
@@ -38,7 +32,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn start(args: ServerArgs, stop: CancellationToken) -> Self {
         let dir = TempDir::new().unwrap();
-        let [api_port, peer_port] = free_ports();
+        let [api_port, peer_port] = free_ports().unwrap();
         let args = ServerArgs {
             config: "/nonexistent".into(),
             data_dir: Some(dir.path().to_owned()),
